@@ -44,18 +44,24 @@ export type AgentOptions = {
   /** The local Docker Engine's socket. */
   engine: string;
   logLevel: string;
-  /** See `NodeOptions.advertiseAddr`. */
+  /** The address to advertise to other nodes, if it has changed since init or join, or for automatic bootstrap. */
   advertiseAddr?: string;
   meshBackend: "auto" | BackendName;
   /** `tcp://<address>:<port>`: also serve the API to other machines, over mutual TLS. */
   apiListen?: string;
-  /** For automatic bootstrap: the comma-separated managers, and the file with the secret that all hosts share. */
+  /**
+   * For automatic cluster bootstrap: the comma-separated list of managers, and (next field) the file with the secret
+   * that all hosts share.
+   */
   clusterPeers?: string;
   clusterSecretFile?: string;
   clusterRole: BootstrapRole;
 } & Partial<ApiTlsFiles>;
 
-/** sysexits.h EX_SOFTWARE: a broken invariant or a dead worker. systemd starts the agent again. */
+/**
+ * Exit code after a broken invariant or a crashed worker thread (EX_SOFTWARE in sysexits.h). systemd then restarts the
+ * agent.
+ */
 const EXIT_BROKEN = 70;
 const STOP_TIMEOUT_MS = 10_000;
 /** Delay before stopping for an upgrade, so that the response to the upgrade request is sent first. */
@@ -151,7 +157,10 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   keepReleasingBinaryPages();
 
   let isStopping = false;
-  /** Shuts down. If `then` is given, it replaces the process with another binary, and systemd is not notified. */
+  /**
+   * Shuts the agent down. An upgrade passes `then`, which replaces this process with the new binary; systemd is not
+   * told about the stop in that case.
+   */
   const stop = (why: string, then?: () => never) => {
     if (isStopping) return;
     isStopping = true;
@@ -179,8 +188,9 @@ export async function runAgent(options: AgentOptions): Promise<void> {
 }
 
 /**
- * Creates the bootstrap controller, or returns undefined if none is configured. A host that has already been in a
- * cluster also starts with an invalid configuration, such as a deleted secret file.
+ * Creates the controller for automatic cluster bootstrap, or returns undefined if bootstrap is not configured. On a
+ * host that has already joined a cluster, invalid options (such as a deleted secret file) are only logged, so that the
+ * agent still starts.
  * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
  */
 function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootstrap | undefined {
@@ -197,7 +207,10 @@ function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootst
   }
 }
 
-/** @throws {ClusterError} invalid-argument for missing or invalid bootstrap options. */
+/**
+ * Validates the `--cluster-*` options and reads the secret file. Returns undefined if bootstrap is not configured.
+ * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
+ */
 function parseBootstrapOptions(
   options: AgentOptions,
 ): Omit<BootstrapOptions, "log" | "random"> | undefined {

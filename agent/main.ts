@@ -100,5 +100,6 @@ program
 
 addClientCommands(program, spawnWorker);
 
-// The reference pages and the compatibility test import the command tree without running it.
+// Parse the arguments only when run as the main module. The documentation generator and the compatibility test import
+// this file just to inspect the commands.
 if (import.meta.main) await program.parseAsync();

@@ -1,4 +1,4 @@
-/** Entry point of the mesh worker thread (net/mesh). See spawn-workers.ts for why it is here. */
+/** Entry point of the mesh worker thread (net/mesh). It must be in the same folder as main.ts; see spawn-workers.ts. */
 import { startMeshWorker } from "../net/mesh/worker.ts";
 
 startMeshWorker();

@@ -1,4 +1,7 @@
-/** Entry point of the reconciler worker thread (agent/reconciler). See spawn-workers.ts for why it is here. */
+/**
+ * Entry point of the reconciler worker thread (agent/reconciler). It must be in the same folder as main.ts; see
+ * spawn-workers.ts.
+ */
 import { startReconcilerWorker } from "./reconciler/worker.ts";
 
 startReconcilerWorker();

@@ -1,4 +1,6 @@
-/** Entry point of the state worker thread (core/store). See spawn-workers.ts for why it is here. */
+/**
+ * Entry point of the state worker thread (core/store). It must be in the same folder as main.ts; see spawn-workers.ts.
+ */
 import { startStateWorker } from "../core/leader/worker.ts";
 
 startStateWorker();

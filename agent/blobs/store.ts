@@ -36,8 +36,8 @@ export type BlobStore = {
     onLength?: (length: number) => void,
   ): Promise<void>;
   /**
-   * Appends a chunk that a sender pushed, unless its offset differs from the blob's length. Returns the resulting
-   * length, at which the sender continues.
+   * Appends a chunk that a sender pushed. A chunk whose offset differs from the blob's current length is ignored.
+   * Returns the blob's length afterwards, which is the offset from which the sender should continue.
    * @throws {ClusterError} invalid-argument if the chunk is too large; see also `reserve`.
    */
   put(chunk: BlobChunk): Promise<number>;
@@ -53,7 +53,10 @@ export type BlobStore = {
   sweep(unusedMs: number, pinned?: ReadonlySet<string>): Promise<void>;
 };
 
-/** The directory is created on first use and is readable only by its owner. Other files in it are left alone. */
+/**
+ * Creates a blob store in `dir`. The directory is created on first use and is readable only by its owner. Files in it
+ * that are not blobs are ignored.
+ */
 export function createBlobStore(options: {
   dir: string;
   /** Appended to the ID to form the file name. */
@@ -143,7 +146,7 @@ export function createBlobStore(options: {
     return at + bytes.length;
   };
 
-  /** A retransmitted chunk can arrive while the original is still being written. */
+  /** Runs actions one at a time, because a retransmitted chunk can arrive while the original is still being written. */
   const serialized = <T>(action: () => Promise<T>): Promise<T> => {
     const result = lastPut.then(action);
     lastPut = result.catch(() => undefined);
@@ -169,7 +172,7 @@ export function createBlobStore(options: {
     sweep: (unusedMs, pinned) =>
       serialized(async () => {
         for (const { id, atMs } of await listOldestFirst()) {
-          // A time in the future counts as now: the clock may have been set back.
+          // A last-use time in the future is treated as now, because the clock may have been set back.
           if (!pinned?.has(id) && Math.max(0, nowMs() - atMs) >= unusedMs) await remove(id);
         }
       }),

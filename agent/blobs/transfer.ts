@@ -5,9 +5,15 @@ import { type BlobStore, CHUNK_BYTES_MAX } from "./store.ts";
 
 const CHUNK_BYTES_MIN = 4_096;
 const CHUNK_BYTES_FIRST = 16_384;
-/** The time that one pushed chunk should take, and so the longest that heartbeats wait behind it on a slow link. */
+/**
+ * Target time for sending one chunk. Heartbeats share the connection, so this is also the longest that a chunk delays
+ * them on a slow link.
+ */
 const CHUNK_TARGET_MS = 500;
-/** A downloaded blob with the wrong SHA-256 is fetched once more, because a power failure may have corrupted it. */
+/**
+ * A download that fails the SHA-256 check is repeated once, because a power failure may have corrupted the partial file
+ * that it resumed from.
+ */
 const DOWNLOAD_ATTEMPTS = 2;
 
 export type TransferOptions = {
@@ -31,7 +37,7 @@ export async function pushBlob(
   let chunkBytes = CHUNK_BYTES_FIRST;
   await transfer(blob.bytes.length, blob.offset, options, async (at, advance) => {
     const size = chunkBytes;
-    // Start small again if this chunk fails.
+    // Reset the chunk size before sending, so that the retry starts with a small chunk if this send throws.
     chunkBytes = CHUNK_BYTES_FIRST;
     const sentAtMs = performance.now();
     advance(await blob.send(at, blob.bytes.subarray(at, at + size)));
@@ -50,7 +56,10 @@ export type BlobSource = {
   size: number;
   /** Returns the blobs that must not be evicted to make space for this blob. */
   pinned(): ReadonlySet<string>;
-  /** Opens the blob at offset `at`. `from` is the actual offset, which is earlier if the source cannot seek. */
+  /**
+   * Opens the blob for reading at offset `at`. The returned `from` is the offset at which the stream really starts,
+   * which is less than `at` if the source cannot seek.
+   */
   open(
     at: number,
     signal: AbortSignal,
@@ -58,7 +67,8 @@ export type BlobSource = {
 };
 
 /**
- * Downloads a blob into the store and verifies it. Returns false if the blob stopped being wanted first.
+ * Downloads a blob into the store and verifies its hash. Returns false if the download was cancelled through
+ * `options.isWanted`.
  * @throws {ClusterError} failed-precondition if the blob exceeds the quota or fails verification twice.
  */
 export async function pullBlob(
@@ -68,10 +78,10 @@ export async function pullBlob(
 ): Promise<boolean> {
   const { id, size } = source;
   const download = async (at: number, advance: (offset: number) => void) => {
-    // Also report the bytes that an earlier process left on disk.
+    // Report the starting offset as progress, so that the bytes downloaded by an earlier process are counted.
     advance(at);
     await store.reserve(id, size, source.pinned());
-    // Aborting closes the connection even if the body was never read.
+    // Aborting this controller closes the connection, even if the response body was never read.
     const finished = new AbortController();
     try {
       const { from, chunks } = await source.open(at, finished.signal);
@@ -87,7 +97,7 @@ export async function pullBlob(
     } finally {
       finished.abort();
     }
-    // Without the back-off of a failure, empty responses would cause a busy loop.
+    // Treat an empty response as a failure, so that the retry backs off instead of looping at full speed.
     if ((await store.length(id)) === at) throw interrupted("the response was empty");
   };
   for (let attempt = 0; attempt < DOWNLOAD_ATTEMPTS; attempt++) {

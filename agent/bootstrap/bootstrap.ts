@@ -1,10 +1,10 @@
 /**
- * Automatic bootstrap: `--cluster-peers` lists the managers, identically on every host, and a shared secret replaces
- * manual init, tokens and joins (see DESIGN.md).
+ * Automatic cluster bootstrap, which replaces manual init and join. Every host gets the same list of managers
+ * (`--cluster-peers`) and the same shared secret (see DESIGN.md).
  *
- * While the host is in no cluster, this module listens on the manager port and polls its peers. Afterwards the
- * manager's RPC server responds through `answer`. A marker file prevents a second bootstrap, so a node that left or was
- * removed does not rejoin.
+ * While the host is in no cluster, this module listens on the manager port and polls the peers. Once the host is a
+ * manager, its normal RPC server passes other hosts' polls to `Bootstrap.answer`. A marker file prevents a second
+ * bootstrap, so a node that left or was removed does not rejoin.
  */
 import { randomUUID } from "node:crypto";
 import { existsSync } from "node:fs";
@@ -34,7 +34,7 @@ const FAILURE_PAUSE_MS = 2_000;
 const FAILURE_PAUSE_MS_MAX = 300_000;
 
 export type BootstrapOptions = {
-  /** Host names or IPv4 addresses. The first is the bootstrap node. */
+  /** The managers' host names or IPv4 addresses. The first host in the list initializes the cluster. */
   peers: readonly string[];
   key: BootstrapKey;
   role: BootstrapRole;
@@ -57,7 +57,7 @@ export type BootstrapNode = {
 };
 
 export type Bootstrap = {
-  /** Starts polling. A host that is or has been in a cluster neither initializes nor joins one. */
+  /** Starts polling the peers. A host that is or has been in a cluster never initializes or joins one automatically. */
   start(node: BootstrapNode, request: LocalRequest): void;
   /**
    * Responds, as a manager, to a bootstrapping host with the cluster's join tokens.
@@ -104,7 +104,7 @@ export function parsePeers(text: string): string[] {
   );
 }
 
-/** Whether this host is or has been a cluster member, in which case it does not bootstrap. */
+/** Returns true if this host is or has been a cluster member. Such a host does not bootstrap again. */
 export function wasInCluster(dataDir: string): boolean {
   return existsSync(join(dataDir, MARKER_FILE)) || existsSync(join(dataDir, "node.json"));
 }
@@ -134,7 +134,7 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
       ...(self === undefined ? {} : { self }),
     }),
   });
-  /** Opens or closes the listener. After `stop` it stays closed. */
+  /** Opens or closes the listener for bootstrap requests. After `stop` has been called, the listener stays closed. */
   const setListening = (isWanted: boolean) => port.setListening(isWanted && !isStopped);
   const mark = () => {
     if (!wasMember()) writeAtomically(markPath, "", 0o600);
@@ -171,7 +171,7 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
     failureCount = 0;
   };
 
-  /** Runs `step` and reports an expected failure, which the next round retries. */
+  /** Runs `step`, and logs a ClusterError instead of throwing it. The step is retried at the next poll. */
   const told = async (what: string, step: () => Promise<void>) => {
     try {
       await step();
@@ -243,8 +243,9 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
 }
 
 /**
- * Resolves a peer to the address to advertise, because other hosts may not resolve its name. Returns undefined if the
- * name resolves to loopback, as a host's own name does on Debian; the host's only address is then used.
+ * Resolves a peer's name to the IP address to advertise, because other hosts may be unable to resolve the name. Returns
+ * undefined if the name resolves to loopback, as a host's own name does on Debian; init and join then fall back to the
+ * host's only address.
  */
 async function addressOf(peer: string | undefined): Promise<string | undefined> {
   if (peer === undefined) return undefined;
@@ -254,8 +255,8 @@ async function addressOf(peer: string | undefined): Promise<string | undefined> 
 }
 
 /**
- * Rejects a bootstrap node name that could resolve to a different host on each host, which would create several
- * clusters.
+ * Checks that the name of the first peer, which initializes the cluster, identifies exactly one host. If several hosts
+ * recognized the name as their own, each of them would create a separate cluster.
  * @throws {ClusterError} failed-precondition
  */
 async function rejectAmbiguousName(founder: string): Promise<void> {

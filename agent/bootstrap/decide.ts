@@ -1,10 +1,10 @@
 /**
- * Decides the next bootstrap step of a host that has never been in a cluster. Pure.
+ * Decides whether a host that has never been in a cluster should initialize one, join one or wait. Has no side effects.
  *
- * One peer list must never produce two clusters. Only the first host of the list may initialize one, and only after
- * every other peer has reported, in the same round, that it was never a member: an unreachable peer might belong to an
- * existing cluster. Each peer must also confirm that it is the list entry that was dialed, because a name may resolve
- * to the wrong host. All other hosts wait and then join.
+ * One peer list must never produce two clusters. Only the first host of the list may initialize a cluster, and only
+ * after every other peer has reported, in the same poll, that it was never a member: an unreachable peer might belong
+ * to an existing cluster. Each peer must also confirm that it is the list entry that was dialed, because a name may
+ * resolve to the wrong host. All other hosts wait and then join.
  */
 import type { BootstrapResponse } from "./message.ts";
 
@@ -41,7 +41,8 @@ export function decideBootstrap(
     const addrs = members.filter(({ token }) => token === member.token).map(({ addr }) => addr);
     return { type: "join", addrs, token: member.token, ...(self === undefined ? {} : { self }) };
   }
-  // Skip this host's own report: it only learns from this round which list entry it is.
+  // Ignore the response that this host got from itself. Its only purpose is to reveal which peer list entry is this
+  // host.
   const others = reports.filter((report) => !own.includes(report));
   const trouble = others.flatMap((report) => blockersOf(me.peersDigest, report));
   const first = reports[0]?.addr ?? "";
@@ -75,7 +76,7 @@ export function ownReports(
   return reports.filter((report) => "answer" in report && report.answer.bootId === me.bootId);
 }
 
-/** Returns the reason why this peer blocks initialization, if it does. */
+/** Returns the reason why this peer prevents the cluster from being initialized, or an empty list if it does not. */
 function blockersOf(peersDigest: string, report: PeerReport): string[] {
   if ("failure" in report) return [`${report.addr}: ${report.failure}`];
   const { state, peersDigest: theirs, self } = report.answer;

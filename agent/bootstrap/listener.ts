@@ -30,7 +30,10 @@ export type BootstrapListener = {
   setListening(isWanted: boolean): Promise<void>;
 };
 
-/** Creates the bootstrap listener. `answer` returns this host's state for peers that know the secret. */
+/**
+ * Creates the bootstrap listener. `answer` supplies this host's bootstrap state, which is sent to peers that know the
+ * shared secret.
+ */
 export function createBootstrapListener(options: {
   key: BootstrapKey;
   random: Random;

@@ -1,7 +1,7 @@
 /**
- * Messages between hosts that share the bootstrap secret but no CA yet. They are encrypted with AES-256-GCM under a key
- * derived from the secret, so the connection need not be trusted. A response repeats the request's nonce (`number`) to
- * prevent replay.
+ * Messages between hosts that share the bootstrap secret but have no common CA yet. The messages are encrypted with
+ * AES-256-GCM under a key derived from the secret, so the connection need not be trusted. To prevent replay, a response
+ * repeats the request's nonce (the `number` field).
  */
 import { createCipheriv, createDecipheriv, createHash, hkdfSync, randomBytes } from "node:crypto";
 import { decode, encode } from "msgpackr";
@@ -58,11 +58,17 @@ export const sealRequest = (key: BootstrapKey, ask: BootstrapRequest) =>
   seal(key, SEAL_CONTEXTS.bootstrapRequest, ask);
 export const sealResponse = (key: BootstrapKey, answer: BootstrapResponse) =>
   seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
-/** @throws {ClusterError} unauthenticated if the request was encrypted with another secret. */
+/**
+ * Decrypts and validates a bootstrap request.
+ * @throws {ClusterError} unauthenticated if the request was encrypted with another secret.
+ */
 export function openRequest(key: BootstrapKey, sealed: Uint8Array): BootstrapRequest {
   return parseMessage(requestSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
-/** @throws {ClusterError} unauthenticated for another secret, or for a response to a different request. */
+/**
+ * Decrypts and validates the response to the request `ask`.
+ * @throws {ClusterError} unauthenticated if it was encrypted with another secret, or belongs to a different request.
+ */
 export function openResponse(
   key: BootstrapKey,
   sealed: Uint8Array,

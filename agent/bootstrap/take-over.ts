@@ -1,6 +1,7 @@
 /**
- * Removes the node of a replaced manager. When a host with an empty disk joins at the address of an earlier manager,
- * the old node can never return but still counts towards the quorum. It is demoted and removed once it is marked down.
+ * Removes the stale node object of a manager whose host was reinstalled. When a host with an empty disk joins at the
+ * address of an earlier manager, the old node can never return but still counts towards the quorum. The old node is
+ * demoted and removed once it is marked down.
  */
 import type { Logger } from "../host/logger.ts";
 

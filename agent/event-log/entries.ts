@@ -18,7 +18,10 @@ const FIELDS_MAX = 12;
 const VALUE_LENGTH_MAX = 200;
 /** At most one task failure per service is logged in this period. The next entry reports how many were skipped. */
 const FAILURES_PERIOD_MS = 60_000;
-/** Number of tasks remembered as already logged, because a task object still changes after it has failed. */
+/**
+ * How many already-logged task IDs are remembered. A task is still updated after it has failed, and must not be logged
+ * again.
+ */
 const TOLD_MAX = 10_000;
 
 /** Spec fields left out of entries: they are set internally, or duplicate another field. */
@@ -30,7 +33,7 @@ const OWN_FIELDS = /^TaskTemplate\.(?:ForceUpdate$|ContainerSpec\.(?:PullOptions
  */
 export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   const { type, action, id, atMs, attributes, by } = event;
-  // A node has no name before its first session.
+  // Fall back to the ID, because a node has no name until it first connects to the leader.
   const name = attributes["name"] || id;
   const whose = {
     ...(event.stack === undefined ? {} : { stack: event.stack }),
@@ -50,12 +53,15 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   });
   if (type === "stack") return entry(`revision ${attributes["revision"]}`);
   if (news.length > 0) return entry(news.join(", "));
-  // Service spec changes get a detailed entry from `createEntryBuilder`. A node's new role is logged once its
-  // certificate has it.
+  // Use a generic entry for any other change made by a user. Services are skipped, because `createEntryBuilder` logs
+  // their spec changes in detail. A role change gets its own entry later, when the node's certificate has the new role.
   return by === undefined || type === "service" ? undefined : entry("settings changed");
 }
 
-/** Returns an object's tracked attributes before and after the event. Objects such as secrets have none. */
+/**
+ * Returns the object's attributes (image, replicas, state and so on) before (`was`) and after (`is`) the event. The
+ * result is empty for objects without such attributes, such as secrets.
+ */
 function factsOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
   const { action, attributes, tracked = {} } = event;
   const is = lastingFacts(tracked);
@@ -91,7 +97,10 @@ export function createEntryBuilder(
     stack: task.serviceLabels[STACK_LABEL] ?? "",
   });
 
-  /** Creates an entry for restarts that the node performed while disconnected, with the node's timestamp. */
+  /**
+   * Creates an entry for task restarts that a node performed on its own while no manager was reachable. The entry uses
+   * the time that the node reported.
+   */
   const startedAgain = (task: Task): EventLogEntry | undefined => {
     const { count = 0, atMs = 0, why } = task.status.startedAgain ?? {};
     if (count <= (toldStarts.get(task.id) ?? 0)) return undefined;
@@ -106,7 +115,7 @@ export function createEntryBuilder(
     if ((status.state !== "failed" && status.state !== "rejected") || told.get(id))
       return undefined;
     told.set(id, true);
-    // OOM kills are counted separately, so that other failures of the service do not hide them.
+    // Rate-limit OOM kills separately, so that other failures of the same service do not hide them.
     const key = status.isOomKilled ? `${serviceId}/oom` : serviceId;
     const before = failures.get(key);
     if (before && status.atMs - before.atMs < FAILURES_PERIOD_MS) {
@@ -130,7 +139,7 @@ export function createEntryBuilder(
     const { by } = change;
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
-    // Only log changes that set the spec. Other service updates are the managers' own bookkeeping.
+    // Log only updates that changed the service's spec. All other updates are internal bookkeeping by the managers.
     if (change.object.specVersion !== change.index) return undefined;
     return { ...specEntry(change.object), ...(by === undefined ? {} : { by }) };
   };
@@ -161,7 +170,8 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
       updateStatus?.state.startsWith("rollback") ? "rolled back to the previous spec" : "updated",
     );
   }
-  // Compare the specs with the API's defaults filled in, because clients send those defaults back.
+  // Fill in the API's default values on both sides. Clients send those defaults back, and they must not show up as
+  // changes.
   const fields = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec)).filter(
     ({ path }) => !OWN_FIELDS.test(path),
   );

@@ -13,8 +13,9 @@ export type EventLogEntry = {
   /** Description, such as `image nginx:1 → nginx:2`. */
   text: string;
   /**
-   * A service's or node's attributes (`image`, `replicas`, `state`, ...) before and after the change. `was` is absent
-   * for a creation and `is` for a removal. Both are absent for other object types and in entries of older versions.
+   * A service's or node's attributes (`image`, `replicas`, `state`, ...) before (`was`) and after (`is`) the change.
+   * `was` is absent for a creation and `is` for a removal. Both are absent for other object types and in entries
+   * written by older versions.
    */
   was?: Facts;
   is?: Facts;

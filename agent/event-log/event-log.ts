@@ -29,7 +29,7 @@ const AGGREGATED_MAX = 1_000;
 const LINES_AT_ONCE = 500;
 
 export type EventLog = {
-  /** Writes entries for those of the applied changes that are worth logging. */
+  /** Writes an entry for each applied state change that is worth logging. */
   take(changes: readonly Change[]): void;
   write(entry: EventLogEntry | undefined): void;
   /** Returns the entries in a time range, oldest first. */
@@ -43,7 +43,7 @@ export function openEventLog(options: {
   storageKey: Uint8Array;
   events: Pick<ClusterEvents, "listen" | "nameOf">;
   fileBytesMax?: number;
-  /** @default the host's clock */
+  /** Returns the current time. @default the host's clock */
   nowMs?: () => UnixMs;
 }): EventLog {
   const { dir, fileBytesMax = FILE_BYTES_MAX, nowMs = () => Date.now() } = options;

@@ -1,6 +1,6 @@
 /**
  * Reconstructs services and nodes as they were at a given time, by walking back from the current state through the
- * event log. Pure.
+ * event log. Has no side effects.
  *
  * Anything that the log does not record, such as the number of running tasks, is left out rather than guessed.
  */
@@ -15,9 +15,9 @@ export type HistoricalObject = {
   was: Facts;
   /** The current attributes. Absent if the object has been removed. */
   is?: Facts;
-  /** Number of later entries about the object and its tasks. */
+  /** Number of event log entries about the object and its tasks since the requested time. */
   changes: number;
-  /** The last task failure in the preceding hour. */
+  /** The service's last task failure in the hour before the requested time. */
   failure?: { atMs: UnixMs; name: string; text: string };
 };
 /** The cluster at `atMs`. `beginMs` is the time of the oldest log entry, and is absent if the log is empty. */
@@ -34,7 +34,10 @@ const FAILURE_MS = 3_600_000;
 
 const LASTING = ["image", "replicas", "state", "availability", "role"];
 
-/** Selects the attributes of `ClusterEvent.told` that describe lasting state rather than progress. */
+/**
+ * Keeps only the attributes that describe an object's lasting state (such as image and replicas), and drops those that
+ * describe progress.
+ */
 export function lastingFacts(told: Facts): Facts {
   return Object.fromEntries(Object.entries(told).filter(([name]) => LASTING.includes(name)));
 }
@@ -77,14 +80,18 @@ export function objectsAt(
   return found.sort((one, other) => (one.name < other.name ? -1 : 1));
 }
 
-/** Whether a task entry is a failure. Audit entries have `by`, and move entries have `counts`. */
+/**
+ * Returns true if the entry records a task failure. The other task entries are audit entries, which have `by`, and
+ * rescheduling entries, which have `counts`.
+ */
 function isFailure({ type, by, counts }: EventLogEntry): boolean {
   return type === "task" && by === undefined && counts === undefined;
 }
 
 /**
- * Whether the object existed at the time, judging by its next creation or removal, then by the previous one, then by
- * the present.
+ * Returns true if the object existed at the requested time. `before` and `after` are its log entries on either side of
+ * that time. The first creation or removal after that time decides; failing that, the last one before it; failing that,
+ * whether the object exists now (`isHere`).
  */
 function existedAt(
   before: readonly EventLogEntry[],
@@ -99,7 +106,11 @@ function existedAt(
   return last ? last.text === EVENT_TEXTS.created : isHere;
 }
 
-/** Returns the attributes at the time: the next entry's `was`, or, if that is missing, the previous entry's `is`. */
+/**
+ * Returns the object's attributes at the requested time. They come from the old values (`was`) of the first entry after
+ * that time or, if it has none, from the new values (`is`) of an earlier entry. Without a later entry, the current
+ * attributes apply.
+ */
 function factsThen(
   before: readonly EventLogEntry[],
   after: readonly EventLogEntry[],

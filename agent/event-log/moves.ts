@@ -9,9 +9,9 @@ import type { Change } from "../../core/store/action.ts";
 import { createRecent } from "../host/recent.ts";
 import type { AggregatedEntry } from "./entry.ts";
 
-/** Moves within this period share one entry, because a drain moves tasks one by one. */
+/** Tasks that are rescheduled within this period share one log entry, because a drain moves tasks one by one. */
 const PERIOD_MS = 60_000;
-/** Number of tasks remembered as already logged. */
+/** How many task IDs are remembered, so that the same move is not logged twice. */
 const TOLD_MAX = 10_000;
 const GROUPS_MAX = 1_000;
 /** Maximum number of hosts listed in an entry. */
@@ -19,7 +19,10 @@ const HOSTS_MAX = 3;
 
 type Group = { atMs: UnixMs; first: Task; count: number; hosts: Set<string> };
 
-/** Returns a function that maps changes to aggregated entries. Each replaces the earlier entry with the same key. */
+/**
+ * Returns a function that turns state changes into log entries about rescheduled tasks. A returned entry replaces any
+ * earlier entry with the same aggregation key.
+ */
 export function createMoveAggregator(
   hostname: (nodeId: NodeId) => string | undefined,
 ): (changes: readonly Change[]) => AggregatedEntry[] {

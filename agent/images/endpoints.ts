@@ -13,12 +13,15 @@ import { isInRange, type ProxySettings, proxyFor } from "./engine-proxy.ts";
 import { DOCKER_HUB } from "./image-name.ts";
 
 export type Endpoint = {
-  /** Only a mirror may have a path. */
+  /** The base URL. Only a mirror's URL may include a path. */
   url: URL;
   tls: { ca: string[]; cert?: string; key?: string; rejectUnauthorized: boolean };
-  /** Requests to mirrors never carry credentials. */
+  /** True if this is a registry mirror. Requests to mirrors never carry credentials. */
   isMirror: boolean;
-  /** @throws {ClusterError} failed-precondition if the proxy requires credentials. */
+  /**
+   * Returns the HTTP proxy to use for the URL, or undefined for a direct connection.
+   * @throws {ClusterError} failed-precondition if the proxy requires credentials.
+   */
   proxyFor(url: URL): string | undefined;
 };
 
@@ -51,12 +54,12 @@ export async function endpointsOf(
   registry: string,
   certsDir = CERTS_DIR,
 ): Promise<Endpoint[]> {
-  // The local engine is trusted, and every field is optional.
+  // The response needs no validation, because the local engine is trusted and every field is optional.
   const info = (await engine.getJson("/info")) as Info;
   const { RegistryConfig: config = {} } = info;
   const endpoint = async (text: string, isSecure: boolean, isMirror = false) => {
     const url = new URL(text);
-    // Use the registry name as written, because URL.host omits port 443.
+    // The certs.d directory is named after the registry exactly as written. `url.host` would drop an explicit port 443.
     const own = await certificatesFor(join(certsDir, isMirror ? url.host : registry));
     const { ca, ...client } = own;
     const tls = { ca: [...(await systemRoots()), ...ca], ...client, rejectUnauthorized: isSecure };

@@ -1,4 +1,7 @@
-/** The engine calls needed to pull an image through the site cache. */
+/**
+ * The Docker Engine calls needed to pull an image through the site cache, which shares layers between the hosts of one
+ * location.
+ */
 import { ClusterError } from "../../core/errors.ts";
 import type { Engine } from "../engine/client.ts";
 import { engineUnreachable } from "../engine/errors.ts";
@@ -8,11 +11,17 @@ import { LOOPBACK_NAME } from "./loopback-registry.ts";
 export type EngineImages = {
   /** Returns whether the reference already resolves to this digest in the engine. */
   has(reference: string, digest: string): Promise<boolean>;
-  /** @throws {ClusterError} docker or unavailable; the abort reason if the signal fires. */
+  /**
+   * Makes the engine pull `name@digest`.
+   * @throws {ClusterError} docker or unavailable; the abort reason if the signal fires.
+   */
   pull(name: string, digest: string, signal: AbortSignal): Promise<void>;
   /** Removes the reference, and the image too if it has no other name. Never rejects. */
   remove(reference: string): Promise<void>;
-  /** Removes the loopback image names that a previous agent process left behind. */
+  /**
+   * Removes temporary image names (`127.0.0.1:<port>/...`, see loopback-registry.ts) that a previous agent process left
+   * in the engine.
+   */
   sweep(): Promise<void>;
 };
 
@@ -27,7 +36,7 @@ export function createEngineImages(
       const answer = await engine.request(`/images/${reference}`, { method: "DELETE" });
       await answer.body?.cancel();
     } catch (error) {
-      // The sweep at the next agent start removes the name.
+      // Ignore the failure: `sweep` removes leftover image names the next time the agent starts.
       if (!(error instanceof ClusterError)) throw error;
     }
   };

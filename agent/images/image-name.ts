@@ -35,7 +35,10 @@ export function parseImageName(reference: string): ImageName | undefined {
   };
 }
 
-/** Returns the registry as the image name spells it: the key of `RegistryAuth` in stack requests. */
+/**
+ * Returns the registry part of an image name exactly as written. Stack requests use it as the key of their
+ * `RegistryAuth` map.
+ */
 export function registryOfImage(image: string): string {
   const [first = "", rest] = image.split("/", 2);
   const isHost = rest !== undefined && (/[.:]/.test(first) || first === "localhost");

@@ -1,8 +1,9 @@
 /**
- * Downloads the layers that this host fetches from the registry for its whole site. Clients poll for the next bytes of
- * a layer, and an interrupted download is retried for as long as any client keeps polling.
+ * Downloads image layers from the registry on behalf of all hosts of the site (hosts that share a WAN link). Those
+ * hosts poll this one for the next bytes of a layer, and an interrupted download is retried for as long as any of them
+ * keeps polling.
  *
- * Each layer is downloaded once, however many clients request it. Bytes are served before the whole layer is verified,
+ * Each layer is downloaded once, however many hosts request it. Bytes are served before the whole layer is verified,
  * because the receiving engine checks the digest itself.
  */
 import { ClusterError } from "../../core/errors.ts";
@@ -14,7 +15,7 @@ import type { Logger } from "../host/logger.ts";
 import { blobIdOf } from "./layer-store.ts";
 import type { Registry } from "./registry.ts";
 
-/** Matches the engine's default number of concurrent downloads. */
+/** Maximum number of concurrent layer downloads. It matches the Docker Engine's default. */
 const DOWNLOADS_MAX = 3;
 /** The limit on queued and running downloads. Further requests are rejected. */
 const PENDING_DOWNLOADS_MAX = 1_000;
@@ -141,7 +142,7 @@ export function createLayerDownloads(ports: {
       if (proven.has(digest)) {
         const bytes = await store.read(blobIdOf(digest), at);
         if (bytes.length > 0) return { bytes };
-        // The layer was evicted after it was verified.
+        // The layer was verified earlier but has since been evicted from the cache, so download it again.
         proven.delete(digest);
       }
       const download = downloads.get(digest) ?? start(digest, size, source);

@@ -1,4 +1,7 @@
-/** The site's layer cache on this host: one file per layer, named by the hexadecimal part of its digest. */
+/**
+ * Creates this host's cache of image layers, which it shares with nearby hosts. Each layer is one file, named by the
+ * hexadecimal part of its digest.
+ */
 import { type BlobStore, createBlobStore } from "../blobs/store.ts";
 
 export function createLayerStore(dir: string): BlobStore {

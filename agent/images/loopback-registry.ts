@@ -9,7 +9,10 @@ import type { Manifest } from "./registry.ts";
 
 /** The repository prefix of all loopback image names. */
 const FOLDER = "shoal-site";
-/** Matches loopback image names, which can remain in the engine after an agent crash. */
+/**
+ * Matches the temporary names under which the engine pulls from this registry. They can remain in the engine after an
+ * agent crash.
+ */
 export const LOOPBACK_NAME = new RegExp(`^127\\.0\\.0\\.1:\\d+/${FOLDER}/[0-9a-f]{32}@`);
 
 export type Content = {

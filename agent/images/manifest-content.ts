@@ -1,6 +1,7 @@
 /**
- * Provides the loopback registry with one image: the unchanged manifests from the real registry, and the layers they
- * list. The engine picks its own platform from a manifest list, so other platforms' layers are never fetched.
+ * Supplies the content of one image to the temporary local registry (loopback-registry.ts): the unchanged manifests
+ * from the real registry, and the layers they list. The engine picks its own platform from a manifest list, so other
+ * platforms' layers are never fetched.
  */
 import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
 import type { Content } from "./loopback-registry.ts";

@@ -37,7 +37,7 @@ const MANIFEST_TYPES = [
   "application/vnd.oci.image.manifest.v1+json",
   "application/vnd.docker.distribution.manifest.v2+json",
 ];
-/** The manifest size that the OCI specification requires registries to support. */
+/** Maximum manifest size. It is the size that the OCI specification requires registries to support. */
 const MANIFEST_BYTES_MAX = 4 * 1024 * 1024;
 const TOKEN_BYTES_MAX = 256 * 1024;
 const REDIRECTS_MAX = 5;
@@ -48,7 +48,7 @@ const STALL_TIMEOUT_MS = 15_000;
 const ERROR_BODY_LENGTH_MAX = 200;
 const ERROR_BODY_TIMEOUT_MS = 2_000;
 
-/** @param endpoints tried in order (endpoints.ts). */
+/** Creates a registry client for one repository. `endpoints` (see endpoints.ts) are tried in order. */
 export function createRegistry(
   { repository, auth }: Pick<LayerSource, "repository" | "auth">,
   endpoints: readonly Endpoint[],
@@ -59,7 +59,10 @@ export function createRegistry(
   const authorizations = new Map<Endpoint, string>();
   /** The endpoint that served the last successful request. */
   let known: Endpoint | undefined;
-  /** Once the registry has responded over TLS, even with an error, its plain HTTP endpoint is never used. */
+  /**
+   * True once the registry has responded over TLS, even with an error. Its plain HTTP endpoint is never used after
+   * that.
+   */
   let hasTls = false;
 
   const askOne = async (
@@ -131,7 +134,10 @@ export function createRegistry(
   };
 }
 
-/** Keeps a mirror's path prefix, and like the engine appends /v2 unless the prefix ends with it. */
+/**
+ * Builds the URL of a registry API path. Like the engine, it keeps a mirror's path prefix and appends /v2 unless the
+ * prefix already ends with it.
+ */
 function apiUrl(endpoint: Endpoint, path: string): URL {
   const url = new URL(endpoint.url);
   url.pathname = `${url.pathname.replace(/(?:\/v2)?\/*$/, "")}/v2/${path}`;
@@ -168,14 +174,17 @@ async function send(endpoint: Endpoint, first: URL, asked: RegistryRequest): Pro
   throw new ClusterError("failed-precondition", `${first.host} redirected too many times`);
 }
 
-/** @throws {ClusterError} unavailable if the connection fails or times out. */
+/**
+ * Sends one request and resolves when the response headers arrive.
+ * @throws {ClusterError} unavailable if the connection fails or times out.
+ */
 async function fetchHead(
   endpoint: Endpoint,
   url: URL,
   init: RequestInit,
   signal?: AbortSignal,
 ): Promise<Response> {
-  // Bun's `fetch` would also read file: URLs.
+  // Allow only HTTP and HTTPS, because Bun's `fetch` would also read local files through file: URLs.
   if (!["http:", "https:"].includes(url.protocol)) {
     throw new ClusterError(
       "failed-precondition",
@@ -191,14 +200,14 @@ async function fetchHead(
       redirect: "manual",
       signal: signal ? AbortSignal.any([signal, late.signal]) : late.signal,
       tls: endpoint.tls,
-      // A layer's digest covers its compressed bytes.
+      // Keep the body compressed, because a layer's digest is computed over its compressed bytes.
       decompress: false,
       ...(proxy === undefined ? {} : { proxy }),
     });
   } catch (cause) {
     const reason = late.signal.aborted ? "request timed out" : reasonOf(cause);
-    // A loopback registry may exist on another host of the site. Fail permanently, so that the next host is tried at
-    // once.
+    // A registry address such as localhost:5000 may work only on another host. Fail without retries, so that the next
+    // host of the site is asked for the layer at once.
     if (isLoopback(url) && isRefused(cause)) {
       throw new ClusterError("failed-precondition", `${url.host}: ${reason}`, { cause });
     }

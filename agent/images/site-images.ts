@@ -1,10 +1,11 @@
 /**
- * Pulls images through the site cache, so that hosts sharing a WAN link (SITE_LABEL) download each layer only once.
- * Before the engine pulls an image, this agent feeds it the layers from the hosts of the site. See DESIGN.md.
+ * Pulls images through the site cache. A site is a group of hosts that share a WAN link (SITE_LABEL), and the cache
+ * lets them download each layer only once. Before the engine pulls an image, this agent feeds it the layers from the
+ * hosts of the site. See DESIGN.md.
  *
  * 1. A failure here never fails the pull: the engine's normal pull always follows and fetches any missing layers.
  * 2. The manifest is fetched first, with the task's credentials, so the cache gives no access without them.
- * 3. A host that is alone in its site opens no port.
+ * 3. A host that is the only one in its site opens no port.
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Random } from "../../core/random.ts";
@@ -33,11 +34,12 @@ const MAINTENANCE_MS = 60_000;
 const LISTEN_RETRY_MS = 2_000;
 
 export type SiteImages = {
-  /** Sets this host's address and the other hosts of the site. Call it whenever they change. */
+  /** Sets this host's address and the other hosts with which it shares image layers. Call it whenever they change. */
   site(self: SiteHost, others: readonly SiteHost[]): void;
   /**
-   * Loads as much of the image as possible into the engine through the site cache. Never rejects. `onAnswer` is called
-   * when the registry has returned the manifest. Call `release` after the engine has pulled the image by its real name.
+   * Preloads the image into the engine, using layers shared between nearby hosts. Never rejects, because the engine's
+   * normal pull fetches whatever is missing. `onAnswer` is called when the registry has returned the manifest. Call
+   * `release` after that normal pull, to remove the temporary image name.
    */
   seed(
     wish: { reference: string; auth?: string },
@@ -53,9 +55,9 @@ export type SiteImagesDeps = {
   identity(): { nodeId: string; tls: TlsIdentity } | undefined;
   random: Random;
   log: Pick<Logger, "info" | "warn" | "debug">;
-  /** @default LAYER_PORT */
+  /** The TCP port on which hosts serve layers to each other. @default LAYER_PORT */
   port?: number;
-  /** How long to retry an unresponsive host. @default PATIENCE_MS (site-layers.ts) */
+  /** How long to retry an unresponsive host. @default HOST_RETRY_TIMEOUT_MS (site-layers.ts) */
   patienceMs?: number;
 };
 
@@ -98,7 +100,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
     });
   };
   const looking = setInterval(look, MAINTENANCE_MS);
-  // Remove the loopback image names left by an agent that crashed during a pull.
+  // Remove the temporary image names that an agent left in the engine when it crashed during a pull.
   engineImages.sweep().catch((error: unknown) => {
     if (!(error instanceof ClusterError)) crash(error);
   });
@@ -182,7 +184,10 @@ type LayerServerDeps = Pick<SiteImagesDeps, "identity" | "log"> & {
   hosts(): readonly SiteHost[];
 };
 
-/** Serves layers to the other hosts of the site on this node's mesh address. */
+/**
+ * Creates the server from which the other hosts of the site fetch image layers. It listens on this node's overlay
+ * (mesh) address.
+ */
 function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
   let running: { server: RpcServer; address: string; certificatePem: string } | undefined;
   let wanted: string | undefined;
@@ -223,7 +228,8 @@ function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
       hasFailed = false;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      // The first failure is expected: the mesh assigns the node's address shortly after startup.
+      // Do not log the first failure. It is expected, because this node's overlay (mesh) address is assigned shortly
+      // after startup.
       if (hasFailed)
         log.warn(
           { err: error.message },

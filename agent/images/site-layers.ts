@@ -1,6 +1,7 @@
 /**
- * Reads image layers from the host of the site that downloads them. Rendezvous hashing orders the hosts for each layer,
- * and the first responsive host is used, so all hosts choose the same one without coordination.
+ * Reads an image layer from whichever host of the site (hosts that share a WAN link) is responsible for downloading it.
+ * Rendezvous hashing orders the hosts for each layer, and the first responsive host is used, so all hosts choose the
+ * same one without coordination.
  *
  * The reader waits for a host whose download is queued, whose agent is restarting, or that is affected by a site-wide
  * WAN outage. It skips a host that makes no progress while the registry is reachable from here.
@@ -16,16 +17,22 @@ export type SiteHost = { nodeId: string; meshAddress: string };
 
 const CONNECT_TIMEOUT_MS = 3_000;
 const PART_TIMEOUT_MS = 30_000;
-/** Long enough for an agent to restart and resume its partial download. Another host would have to start over. */
+/**
+ * How long to retry a host that stopped responding. This allows its agent to restart and resume the partial download,
+ * whereas another host would have to start over.
+ */
 const HOST_RETRY_TIMEOUT_MS = 15_000;
 const RETRY_MS = 500;
-/** How long an unresponsive host is skipped afterwards. */
+/** How long a host is skipped after it has failed to respond. */
 const SKIP_HOST_MS = 120_000;
 /** After this long without data, this host checks whether it can reach the registry itself. */
 const PROBE_REGISTRY_AFTER_MS = 45_000;
-/** The serving host is skipped after this many consecutive successful registry checks without any data from it. */
+/**
+ * A host that delivers no layer data is skipped once this host has reached the registry itself this many times in a
+ * row.
+ */
 const REGISTRY_PROBES_MAX = 3;
-/** After this long without data, the pull is left to the engine. */
+/** After this long without data, give up on the shared cache and let the engine pull the image directly. */
 const STALL_TIMEOUT_MS = 300_000;
 
 export type SiteLayers = {
@@ -44,12 +51,12 @@ export type SiteLayers = {
 export function createSiteLayers(ports: {
   /** Returns this node's identity, or undefined while it has no usable certificate. */
   identity(): { nodeId: string; tls: TlsIdentity } | undefined;
-  /** Returns the other hosts of the site. */
+  /** Returns the other hosts with which this host shares image layers. */
   hosts(): readonly SiteHost[];
-  /** Requests a layer from this host's own downloads. */
+  /** Requests layer data from this host's own downloader, for layers that this host is responsible for. */
   own(wish: LayerRequest): Promise<LayerPart>;
   port: number;
-  /** @default PATIENCE_MS */
+  /** How long to retry an unresponsive host. @default HOST_RETRY_TIMEOUT_MS */
   patienceMs?: number | undefined;
 }): SiteLayers {
   const { patienceMs = HOST_RETRY_TIMEOUT_MS } = ports;

@@ -1,6 +1,6 @@
 /**
- * Lets callers wait until the state thread has applied an index or a proposal. That thread applies lazily unless it is
- * told that a caller is waiting.
+ * Lets callers wait until a Raft index or a proposal has been applied to this manager's state. The state worker thread
+ * normally applies entries lazily, so it is notified whenever a caller is waiting.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { RaftIndex } from "../../core/ids.ts";
@@ -9,7 +9,10 @@ import type { StateOutput } from "../../core/threads/protocol.ts";
 
 /** A pending wait for the outcome of one proposal on this manager. */
 export type ExpectedOutcome = {
-  /** Undefined until `seen` resolves. It stays undefined if the manager stopped first. */
+  /**
+   * Returns the proposal's outcome once `seen` has resolved. Returns undefined before that, or if the manager stopped
+   * first.
+   */
   outcome(): Outcome | undefined;
   seen: Promise<void>;
   /** Stops waiting for the outcome. */
@@ -17,8 +20,8 @@ export type ExpectedOutcome = {
 };
 
 /**
- * How long the state thread keeps applying eagerly after the last waiter is done. This avoids a notification per
- * request.
+ * How long the state thread keeps applying entries immediately after the last waiting caller has finished. This avoids
+ * switching its mode for every request.
  */
 const AWAITED_LINGER_MS = 200;
 
@@ -26,16 +29,22 @@ export type ApplyTracker = {
   take(output: StateOutput): void;
   /** Sets the index that the state thread had applied at startup. */
   begin(index: RaftIndex): void;
-  /** @throws {ClusterError} deadline */
+  /** Resolves once the Raft entry at `index` has been applied. @throws {ClusterError} deadline */
   wait(index: RaftIndex, timeoutMs: number): Promise<void>;
   expect(proposalId: string): ExpectedOutcome;
-  /** Number of snapshots installed so far. A snapshot can contain a proposal whose outcome is never reported. */
+  /**
+   * Returns how many Raft snapshots have been installed. A proposal that arrives inside a snapshot never has its
+   * outcome reported, so callers check whether this number changed.
+   */
   restoreCount(): number;
   /** Releases all callers that wait for an outcome. */
   stop(): void;
 };
 
-/** Creates the tracker. `onAwaited` is called when the state thread should start or stop applying eagerly. */
+/**
+ * Creates the object on which callers wait for Raft entries to be applied. `onAwaited` is called with true when a
+ * caller starts waiting, so that the state thread applies entries immediately, and with false when none is left.
+ */
 export function createApplyTracker(options: { onAwaited(isAwaited: boolean): void }): ApplyTracker {
   let appliedIndex = 0;
   let restoreCount = 0;

@@ -26,7 +26,7 @@ export type AskManagers = <M extends RpcMethod>(
  * the last error.
  */
 export function createAskManagers(options: {
-  /** Returns undefined while the node is in no cluster. */
+  /** Returns the node's RPC connection pool, or undefined while the node is in no cluster. */
   pool: () => RpcPool | undefined;
   isStopping: () => boolean;
 }): AskManagers {

@@ -1,4 +1,7 @@
-/** Runs the queries of net/rpc/node-queries.ts on the leader, which reaches each node over that node's session. */
+/**
+ * Sends queries (net/rpc/node-queries.ts) from the leader to the nodes, over the session connection that each node
+ * keeps open to the leader.
+ */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { NodeQueryDeclaration } from "../../net/rpc/declare.ts";
@@ -23,7 +26,7 @@ export type QueryHandlers = {
 
 export type AskNodeDeps<Q extends NodeQuery = NodeQuery> = {
   selfId: NodeId;
-  /** The leader's own handlers, which it calls directly. */
+  /** The query handlers of the leader's own node. They are called directly instead of over RPC. */
   local: Pick<QueryHandlers, Q>;
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
 };
@@ -75,7 +78,10 @@ export async function askNode<Q extends NodeQuery>(
   }
 }
 
-/** Creates the handlers of all fan-out methods. Each lists one entry per node, in the order of `nodeIds()`. */
+/**
+ * Creates the RPC handlers that run a query on every node. Each handler returns one result per node, in the order of
+ * `nodeIds()`.
+ */
 export function fanOutHandlers(
   deps: AskNodeDeps & { nodeIds(): readonly NodeId[]; monotonicMs(): number },
 ): FanOutHandlers {
@@ -112,7 +118,7 @@ async function mapConcurrently<T>(
   ask: (nodeId: NodeId) => Promise<T>,
 ): Promise<T[]> {
   const results: T[] = [];
-  // The workers share one iterator, so each node is taken once.
+  // All concurrent `work` loops share this iterator, so each node is queried exactly once.
   const queue = nodeIds.entries();
   const work = async () => {
     for (const [index, nodeId] of queue) results[index] = await ask(nodeId);

@@ -13,18 +13,25 @@ import { removedNodeError } from "./peer-admission.ts";
 export type Callers = {
   /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;
-  /** @throws {ClusterError} not-leader */
+  /** Checks that this manager is the leader. @throws {ClusterError} not-leader */
   requireLeader(): void;
   idOf(connection: RpcConnection): NodeId;
   /**
-   * Returns the caller's node object. The local state may lag behind a join or promotion, so if the node is missing or
-   * fails `isFit`, it is read again linearizably. The result may still fail `isFit`.
+   * Returns the calling node's object. This manager's state may lag behind a recent join or promotion, so if the node
+   * is missing or `isFit` returns false, the node is read again with a linearizable read. That second result is
+   * returned without checking `isFit`.
    * @throws {ClusterError} forbidden if the node was removed or has left.
    */
   node(connection: RpcConnection, isFit?: (node: NodeObject) => boolean): Promise<NodeObject>;
-  /** @throws {ClusterError} forbidden if the caller is not a manager. `advice` is appended to the message. */
+  /**
+   * Returns the calling node's object, after checking that it is a manager.
+   * @throws {ClusterError} forbidden if it is not, with `advice` appended to the message.
+   */
   manager(connection: RpcConnection, advice?: string): Promise<NodeObject>;
-  /** Like `manager`, but checks only the locally applied state. */
+  /**
+   * Throws unless the caller is a manager. Unlike `manager`, it checks only this manager's local state, which may be
+   * stale.
+   */
   admitManager(connection: RpcConnection): void;
 };
 

@@ -69,7 +69,8 @@ export function certificateHandlers(options: {
       };
     },
     "renew-certificate": async ({ csrPem }, connection) => {
-      // Read linearizably: the caller may just have been told of a new role, and may ask any manager.
+      // Use a linearizable read: the caller's role may have just changed, and this manager may be a follower that has
+      // not applied the change yet.
       const { expiredNodeId, certificate } = connection.peer;
       const askingId = expiredNodeId ?? options.callers.idOf(connection);
       const { cluster, caller } = await manager.read((view) => ({
@@ -95,7 +96,8 @@ export function certificateHandlers(options: {
           "this manager does not support automatic bootstrap: it was started without --cluster-secret-file",
         );
       }
-      // The tokens are read only after the caller has proved that it knows the secret.
+      // Pass the join tokens as a function, so that they are read only after the caller has proved that it knows the
+      // bootstrap secret.
       const tokens = async () => openTokens(vault, await manager.read(clusterOf));
       return { sealed: await options.form(sealed, tokens) };
     },
@@ -120,7 +122,8 @@ function roleOfToken(vault: Vault | undefined, cluster: Cluster, token: string):
 }
 
 /**
- * Rejects a host that is older than the cluster. Old versions show only the message, so it must be self-explanatory.
+ * Rejects a joining host whose shoal version is too old for the cluster's feature level. Old versions display only the
+ * error message, so the message must explain the problem in full.
  */
 function rejectOldJoiner(level: number, cluster: Cluster): void {
   const needed = cluster.level ?? FIRST_LEVEL;

@@ -4,11 +4,11 @@
  */
 import { ClusterError } from "../../core/errors.ts";
 
-/** Maximum attempts, sized for the number of concurrent allocations. */
+/** Maximum number of attempts. It is high because many allocations may compete at the same time. */
 const ATTEMPTS_MAX = 100;
 
 /**
- * Calls `choose` and `take` until `take` meets no conflict. Errors of `choose` are not retried.
+ * Picks a free value with `choose` and claims it with `take`, and repeats both while `take` fails with a conflict.
  * @throws {ClusterError} errors of `choose`, and errors of `take` other than conflicts.
  */
 export async function allocateWithRetry<C, T>(

@@ -1,6 +1,6 @@
 /**
- * Produces Swarm's cluster events for `docker events` from the changes that this manager applies. Keeps recent events
- * for `since`, and each object's tracked attributes in order to report their changes.
+ * Produces Swarm's cluster events for `docker events` from the changes that this manager applies. It keeps recent
+ * events for `--since`, and remembers some attributes of each object in order to report their old and new values.
  *
  * The cost is one map entry per object and one buffer entry per change. Tasks, which account for most changes, have no
  * events.
@@ -34,7 +34,10 @@ export type ClusterEvent = {
   by?: string;
   /** For the event log: the object's stack, or empty for none. Absent for nodes. */
   stack?: string;
-  /** For the event log: all tracked attributes after the change, or their last values for a removal. */
+  /**
+   * For the event log: the object's attributes whose changes are reported (image, replicas, state and so on), as of
+   * after this event. For a removal, their last values.
+   */
   tracked?: Record<string, string>;
 };
 
@@ -43,7 +46,7 @@ export type ClusterEvents = {
   recent(): readonly ClusterEvent[];
   /** Subscribes to events and returns a function that unsubscribes. */
   listen(handler: (event: ClusterEvent) => void): () => void;
-  /** Returns an existing object's name. A node has no name before its first session. */
+  /** Returns an existing object's name. A node has no name until it first connects to the leader. */
   nameOf(id: string): string | undefined;
 };
 export type ClusterEventsSink = ClusterEvents & {
@@ -56,13 +59,15 @@ export type ClusterEventsSink = ClusterEvents & {
   clear(): void;
 };
 
-/** An object's name and its tracked attributes (`told`), whose changes events report. */
+/**
+ * The remembered state of one object: its name, and in `tracked` the attributes whose changes are reported in events.
+ */
 type TrackedObject = {
   name: string;
   tracked: Record<string, string>;
   /** Attributes included in every event of the object. */
   shown?: Record<string, string>;
-  /** For services: the index at which the spec was last set. */
+  /** For services: the Raft index at which the spec was last changed. */
   specVersion?: number;
 };
 
@@ -91,7 +96,8 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
     const attributes: Record<string, string> = { name: now.name, ...now.shown };
     if (change.kind === "update" && before) {
       addChanges(attributes, before.tracked, now.tracked);
-      // Skip the allocator's follow-up write after a spec change.
+      // Emit no event if neither the spec nor any reported attribute changed, as when the allocator updates a service
+      // after a spec change.
       const isOwnWork = now.specVersion !== undefined && now.specVersion === before.specVersion;
       if (isOwnWork && Object.keys(attributes).length === 1) return;
     }
@@ -142,7 +148,7 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
       if (status.leaderId === undefined || status.leaderId === leaderId) return;
       const former = leaderId;
       leaderId = status.leaderId;
-      // The first leader seen after startup is not a change.
+      // Emit no event for the first leader seen after startup, because leadership has not changed.
       if (former === undefined) return;
       if (known.has(former)) tellLeader(former, false);
       tellLeader(leaderId, true);
@@ -170,7 +176,10 @@ function addChanges(
 
 type EventfulChange = Exclude<Change, { table: "task" | "cluster" | "attachment" }>;
 
-/** Whether the object type has events: those that have them in Swarm, plus stacks. */
+/**
+ * Returns true if changes to this type of object produce events. These are the types that have events in Swarm, plus
+ * stacks.
+ */
 function hasEvents(change: Change): change is EventfulChange {
   return !["task", "cluster", "attachment"].includes(change.table);
 }
@@ -194,8 +203,8 @@ const REACHABILITY = { ready: "reachable", down: "unreachable" } as const;
 
 export function describeNode(node: NodeObject): TrackedObject {
   const { state } = node.status;
-  // Derive a manager's reachability from its node state, which every manager sees. Only the leader knows Raft
-  // reachability.
+  // Derive a manager's reachability from its node state (ready or down), which is the same on every manager. The real
+  // Raft reachability is known only to the leader.
   const reachability =
     node.managerAddr !== undefined && (state === "ready" || state === "down")
       ? { reachability: REACHABILITY[state] }

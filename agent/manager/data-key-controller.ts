@@ -1,6 +1,6 @@
 /**
- * Fetches the data keys from other managers, encrypts values that are still stored in plaintext, and drives key
- * rotation (see sealing/data-keys.ts).
+ * Manages the data keys, which encrypt secrets in the cluster state. Fetches the keys from other managers, encrypts
+ * values that are still stored in plaintext, and drives key rotation (see sealing/data-keys.ts).
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -22,18 +22,24 @@ const IDLE_CHECK_MS = 5_000;
 const KEY_SPREAD_MS = 60_000;
 /** Polling interval while a new data key is being distributed. */
 const KEY_CHECK_MS = 250;
-/** Maximum re-encryption proposals per round, so that other work is not starved. */
+/** Maximum number of re-encryption proposals in one run of the controller, so that other work is not starved. */
 const RESEAL_BATCHES_MAX = 20;
-/** How long to keep scanning after re-encryption, because other managers may still have used the old key. */
+/**
+ * How long to keep looking for objects encrypted with the old key after re-encryption has finished. Other managers may
+ * still have used the old key for new objects.
+ */
 const RESEAL_AGAIN_MS = 60_000;
 
 export type DataKeyController = {
   /**
-   * Fetches missing data keys from the other managers. If no manager has any, the leader creates the first. Responses
-   * are discarded once `isCurrent` returns false.
+   * Fetches missing data keys from the other managers. If no manager has a key, the leader creates the first one.
+   * Responses that arrive after `isCurrent` has started returning false are discarded.
    */
   learn(parts: { manager: Manager; rpc: ManagerRpc }, isCurrent: () => boolean): Promise<void>;
-  /** Encrypts plaintext values and advances a rotation. Returns the delay in ms until the next call. */
+  /**
+   * Encrypts values that are still in plaintext, and runs the next step of a key rotation. Returns the delay in ms
+   * until the next call.
+   */
   follow(manager: Manager): Promise<number>;
 };
 
@@ -89,7 +95,8 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
     const cluster = manager.readLocal((view) => view.cluster());
     const set = cluster && sealedParts(vault, cluster);
     if (!cluster || !set) return;
-    // Wait until other managers have the key, or losing this manager would lose the CA key.
+    // Do not encrypt the CA key until the other managers have had time to fetch the data key. Otherwise, losing this
+    // manager would make the CA key unrecoverable.
     const isKeyEverywhere = vault
       .keys()
       .every((key) => Date.now() - key.createdAtMs > KEY_SPREAD_MS);
@@ -98,9 +105,14 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
     await manager.propose([{ type: "update", table: "cluster", id, ifVersion: version, set }]);
   };
 
-  /** The key for which this leader finished re-encryption, and the time until which it keeps scanning. */
+  /**
+   * The data key with which this leader has finished re-encrypting all objects, and the time until which it keeps
+   * checking for objects that still use an older key.
+   */
   let resealed: { keyId: string; untilMs: number } | undefined;
-  /** Runs the next rotation step of data-keys.ts. Returns the delay in ms until the next call. */
+  /**
+   * Runs the next step of a data key rotation (see sealing/data-keys.ts). Returns the delay in ms until the next call.
+   */
   const followDataKeys = async (manager: Manager): Promise<number> => {
     const dataKeys = manager.readLocal((view) => view.cluster()?.dataKeys);
     vault.follow(dataKeys);

@@ -1,6 +1,6 @@
 /**
- * Closes the connections of removed nodes and demoted managers, whose certificates stay valid for months. A removal is
- * final, because node IDs are never reused; a demoted node may be promoted again.
+ * Closes the connections of removed nodes and demoted managers. This is needed because their certificates stay valid
+ * for months. A removal is final, because node IDs are never reused; a demoted node may be promoted again.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -10,7 +10,10 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 import { removedNodeError } from "./peer-admission.ts";
 import { createRecent } from "../host/recent.ts";
 
-/** Minimum number of removed nodes to remember. The RPC handlers reject those removed earlier. */
+/**
+ * Minimum number of removed node IDs to remember. Nodes that were removed earlier are still rejected, by the RPC
+ * handlers.
+ */
 const REMOVED_MIN = 1_000;
 
 type Node = Pick<NodeObject, "id" | "role">;
@@ -21,12 +24,15 @@ export type Departures = {
   seed(nodes: readonly Node[]): void;
   /** Processes newly applied changes. */
   take(output: StateOutput): void;
-  /** Checks a node that acts as a manager but is not known to be one, and disconnects it if that is confirmed. */
+  /**
+   * Call when a node that is not a known manager behaves like one. Looks up its current role, and disconnects it if it
+   * is not a manager.
+   */
   verifyManager(nodeId: NodeId): void;
 };
 
 export function watchDepartures(ports: {
-  /** Closes the inbound connections that match `isMeant`. */
+  /** Closes every inbound connection for which `isMeant` returns true. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   /** Returns the connection of the node's session, if this manager holds it. */
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
@@ -66,7 +72,8 @@ export function watchDepartures(ports: {
       if (!node) remove(nodeId);
       else if (node.role !== "manager") demote(nodeId);
     } catch (error) {
-      // Without a leader the check is impossible. Raft ignores the node in any case.
+      // The lookup fails while there is no leader. That is harmless, because Raft ignores messages from non-members
+      // anyway.
       if (!(error instanceof ClusterError)) throw error;
     } finally {
       doubted.delete(nodeId);
@@ -82,7 +89,8 @@ export function watchDepartures(ports: {
     },
     take: (output) => {
       if (output.type !== "applied") return;
-      // Use only each node's final state, because a manager that is catching up applies long histories at once.
+      // Look only at each node's last change in the batch. A manager that is catching up applies many old changes at
+      // once, and must not act on outdated roles.
       const last = new Map<NodeId, Node | undefined>();
       for (const { table, kind, id, object } of output.changes) {
         if (table === "node") last.set(id, kind === "remove" ? undefined : object);

@@ -21,7 +21,10 @@ export const LOW_UNTIL_BYTES = 80 * MIB;
 export const CRITICAL_BYTES = 16 * MIB;
 export const CRITICAL_UNTIL_BYTES = 48 * MIB;
 export const BALLAST_BYTES = 16 * MIB;
-/** Free space required to create the ballast, so that more than LOW_UNTIL_BYTES remains afterwards. */
+/**
+ * Free space required before the ballast (a reserve file that is deleted when the disk fills up) is created, so that
+ * more than LOW_UNTIL_BYTES remains afterwards.
+ */
 const BALLAST_FROM_BYTES = 112 * MIB;
 const PERIOD_MS = 1_000;
 const BALLAST_NAME = "ballast";
@@ -29,7 +32,7 @@ const BALLAST_NAME = "ballast";
 export type DiskSpace = {
   state: "ok" | "low" | "critical";
   freeBytes: number;
-  /** For messages: the directory, its free space and the required space. */
+  /** A description for error messages, which names the directory, its free space and the required space. */
   text: string;
 };
 
@@ -43,7 +46,10 @@ export type DiskWatch = {
   stop(): void;
 };
 
-/** Returns the path of the ballast file, which may be deleted to complete a write. */
+/**
+ * Returns the path of the ballast file, which reserves disk space and is deleted when the disk is full so that a write
+ * can complete.
+ */
 export function ballastPathOf(ballastDir: string): string {
   return join(ballastDir, BALLAST_NAME);
 }
@@ -67,13 +73,16 @@ export function watchDiskSpace(options: {
   onSpace?: (space: DiskSpace, wasBallastRemoved: boolean) => void;
   /** Called after each periodic measurement. */
   onCheck?: () => void;
-  /** @default true */
+  /** If false, the ballast file, which reserves disk space, is never created. @default true */
   mayMakeBallast?: boolean;
   freeBytes?: (dir: string) => number;
 }): DiskWatch {
   const { dir, freeBytes = freeBytesOf } = options;
   const ballastPath = ballastPathOf(options.ballastDir);
-  /** Threads blocked on a full disk. They override the measurement, which misses an exhausted quota. */
+  /**
+   * Number of threads that are blocked on a full disk. While it is above zero the state is critical regardless of the
+   * measured free space, because the measurement does not detect an exhausted disk quota.
+   */
   let waitingCount = 0;
   const describe = (state: DiskSpace["state"], free: number): DiskSpace => ({
     state,
@@ -116,13 +125,17 @@ function freeBytesOf(dir: string): number {
   return bavail * bsize;
 }
 
-/** Creates the ballast from random bytes, because zeros take no space on compressing or sparse file systems. */
+/**
+ * Creates the ballast file, which reserves disk space. It holds random bytes, because zeros take no space on
+ * compressing or sparse file systems.
+ */
 function makeBallast(path: string): void {
   if (existsSync(path)) return;
   try {
     writeFileSync(path, randomBytes(BALLAST_BYTES), { mode: 0o600 });
   } catch (error) {
-    // The disk has just filled up; the next check reports it.
+    // The disk may have filled up during the write. Remove the partial file; the next periodic check reports the lack
+    // of space.
     rmSync(path, { force: true });
     if (!isOutOfSpace(error)) throw error;
   }

@@ -1,9 +1,9 @@
 /**
  * Tracks how long this manager has been without a leader and which managers it can reach, and builds the no-quorum
- * error. Defines when reads become stale and writes are rejected.
+ * error. Also defines after how long without a leader reads are marked stale and writes are rejected.
  *
- * No read is stale while Raft knows a leader. The timer starts with the manager, so a manager that has just started
- * waits as long as one that has just lost its leader.
+ * No read is stale while Raft knows a leader. The timer starts when the manager starts, so a manager that has just
+ * started waits as long as one that has just lost its leader.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
@@ -17,8 +17,8 @@ export const STALE_AFTER_MS = 2_000;
  */
 export const REFUSE_AFTER_MS = 10_000;
 /**
- * A manager counts as unreachable after this long. Without a leader, each one sends a message at least every two
- * election timeouts.
+ * A manager counts as unreachable after this long without a message from it. While there is no leader, every running
+ * manager sends a message at least once per two election timeouts.
  */
 const UNREACHABLE_AFTER_MS = 5_000;
 
@@ -34,7 +34,10 @@ export type LeaderWatch = {
   error(): ClusterError;
 };
 
-/** @param nameOf returns a manager's host name, if known. */
+/**
+ * Starts tracking whether there is a leader and which managers are reachable. `nameOf` returns a manager's host name,
+ * if known.
+ */
 export function createLeaderWatch(options: {
   nodeId: NodeId;
   nameOf: (nodeId: NodeId) => string | undefined;

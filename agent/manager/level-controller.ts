@@ -1,6 +1,7 @@
 /**
- * Runs on the leader and raises the cluster's feature level (core/store/levels.ts) once all managers have supported a
- * higher level for a minute. Until then, the last upgraded host can still be rolled back.
+ * Runs on the leader and raises the cluster's feature level, which enables the features of newer versions
+ * (core/store/levels.ts). The level is raised once all managers have supported the higher level for a minute. During
+ * that minute, the last upgraded host can still be rolled back.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { clusterLevel, commonLevel, OWN_LEVEL } from "../../core/store/levels.ts";
@@ -15,7 +16,7 @@ export function startLevelController(options: {
   log: Logger;
   /** The feature level that this manager supports. */
   ownLevel?: number;
-  /** @default RAISE_AFTER_MS */
+  /** How long all managers must have supported a higher feature level before it is enabled. @default RAISE_AFTER_MS */
   raiseAfterMs?: number;
   /** A monotonic clock. */
   nowMs?: () => number;
@@ -46,7 +47,7 @@ export function startLevelController(options: {
 
   const timer = setInterval(() => {
     look().catch((error: unknown) => {
-      // Leadership moved or the cluster object changed; the next round retries.
+      // Expected if the leader changed or the cluster object was updated concurrently. The next timer tick retries.
       if (!(error instanceof ClusterError)) throw error;
       log.debug({ err: error.message }, "Failed to raise the cluster's feature level; will retry");
     });

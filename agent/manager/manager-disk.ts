@@ -15,7 +15,7 @@ const RETRY_MS = 500;
 /** Reports the disk state to the manager, and transfers leadership while space is low. */
 export function watchManagerDisk(options: {
   dataDir: string;
-  /** Returns undefined until the manager has started. */
+  /** Returns the running manager, or undefined until it has started. */
   manager: () => Manager | undefined;
   log: Logger;
 }): DiskWatch {
@@ -51,8 +51,9 @@ export function watchManagerDisk(options: {
 }
 
 /**
- * Waits until there is enough disk space to start, deleting the ballast if necessary. Waiting avoids a restart loop,
- * and containers keep running meanwhile. `onTrouble` receives the reason for the wait, and `undefined` when it is over.
+ * Waits until there is enough disk space to start the manager, deleting the ballast (reserve) file if necessary.
+ * Waiting instead of exiting avoids a restart loop, and containers keep running meanwhile. `onTrouble` is called with
+ * the reason for the wait, and with `undefined` when the wait is over.
  */
 export async function waitForDiskSpace(options: {
   dataDir: string;

@@ -18,7 +18,7 @@ import { type NodeSessions, createNodeSessions } from "./session-handlers.ts";
 export type ManagerRpc = Omit<NodeSessions, "handlers"> & {
   handlers: RpcHandlers;
   onRaftNote(connection: RpcConnection, data: Uint8Array): void;
-  /** @throws {ClusterError} forbidden if the caller is no longer a manager. */
+  /** Checks that the calling node is still a manager. @throws {ClusterError} forbidden if it is not. */
   admitManager(connection: RpcConnection): void;
   /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;
@@ -29,11 +29,11 @@ export function managerRpc(options: {
   nodeId: NodeId;
   log: Logger;
   random: Random;
-  /** Absent in the simulator, which encrypts nothing. */
+  /** Holds the keys that encrypt secrets. Absent in the test simulator, which encrypts nothing. */
   vault?: Vault;
-  /** @default signs with the cluster's CA key */
+  /** Signs node certificates. By default, the cluster's CA key is used. */
   sign?: SignCertificate;
-  /** Absent if this host has no bootstrap secret. */
+  /** Responds to hosts that are bootstrapping automatically. Absent if this host has no bootstrap secret. */
   form?: BootstrapResponder;
   /** Runs the network checks on all nodes. Absent in the simulator. */
   netDoctor?(ref?: string): Promise<NetReport>;

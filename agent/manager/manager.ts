@@ -59,13 +59,16 @@ export type ManagerOptions = {
   random: Random;
   /** Encrypts raft.db and state.db. */
   storageKey?: Uint8Array;
-  /** The identity for the Raft thread's own peer connections. If absent, all messages go through `sendRaft`. */
+  /**
+   * The TLS identity with which the Raft thread connects directly to other managers. If absent, all Raft messages go
+   * through `sendRaft`.
+   */
   tls?: TlsIdentity;
   /** Sends Raft data to a peer that the Raft thread has no connection to. Returns false if the data was dropped. */
   sendRaft(to: NodeId, addr: string, data: Uint8Array): boolean;
   /**
-   * Whether a node was evicted by `--force-new-cluster`. Raft ignores such nodes, which are unaware of their eviction
-   * and could otherwise outvote this one.
+   * Returns true if the node was evicted by `--force-new-cluster`. Raft ignores evicted nodes, because they do not know
+   * about the eviction and could otherwise outvote this manager.
    */
   isEvicted?(nodeId: NodeId): boolean;
   /**
@@ -73,11 +76,14 @@ export type ManagerOptions = {
    * the leader before it has received the membership.
    */
   lastKnownAddr(nodeId: NodeId): string | undefined;
-  /** Returns the managers that the leader last listed over this node's session. */
+  /** Returns the Raft members according to the most recent list that this node received from the leader. */
   namedManagers(): NamedManagers;
   /** Called when Raft receives a message from a node that is not a known member. */
   onUnknownPeer(nodeId: NodeId): void;
-  /** Forwards an encoded proposal to the leader of that term. Resolves when it is committed there. */
+  /**
+   * Forwards an encoded proposal to the given leader, valid only for that leader's term. Resolves when the leader has
+   * committed it.
+   */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
   onStateOutput(output: StateOutput): void;
   onStatus(status: RaftStatus): void;
@@ -87,14 +93,20 @@ export type ManagerOptions = {
   onDiskFull?(isFull: boolean): void;
   /** A file that may be deleted when a write finds the disk full. */
   ballastPath?: string;
-  /** Start from the readable part of a corrupt log. Only for a cluster's sole manager. */
+  /**
+   * If true, a manager with a corrupt Raft log starts from the readable part and loses the rest. Use only for a
+   * cluster's sole manager.
+   */
   acceptLoss?: boolean;
   /** Called when a worker thread exits unexpectedly. */
   onCrash(name: string, code: number, error: Error | undefined): void;
 };
 
 export type Manager = {
-  /** Returns the Raft status. Without a leader, `isReachable` reflects this manager's own contact with each member. */
+  /**
+   * Returns the last known Raft status. While there is no leader, each member's `isReachable` says whether this manager
+   * has recently heard from it.
+   */
   status(): RaftStatus;
   /** Queries the Raft worker for its current status, which on the leader includes reachability. */
   freshStatus(): Promise<RaftStatus>;
@@ -111,22 +123,31 @@ export type Manager = {
    */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
   /**
-   * Reads linearizably. After STALE_AFTER_MS without a leader, the read is served from the local state if `onStale` is
-   * given, which is then called; otherwise it fails.
+   * Runs `read` on up-to-date state (a linearizable read). If there has been no leader for STALE_AFTER_MS, the read
+   * fails, unless `onStale` is given: then it is served from the local state and `onStale` is called.
    * @throws {ClusterError} no-quorum, naming the missing managers; deadline.
    */
   read<T>(read: (view: ClusterView) => T, onStale?: (staleness: Staleness) => void): Promise<T>;
-  /** Returns how long there has been no leader, and why. Undefined if there is a leader or the gap is still short. */
+  /**
+   * Returns how long there has been no leader, with an error that explains why. Returns undefined if there is a leader,
+   * or if it was lost only moments ago.
+   */
   leaderLost(): { lostMs: number; error: ClusterError } | undefined;
-  /** Returns why this manager has withdrawn from Raft, or undefined if it participates. */
+  /** Returns why this manager has stopped participating in Raft, or undefined if it participates normally. */
   withdrawalReason(): ClusterError | undefined;
-  /** Withdraws from Raft and rejects further requests with this error. */
+  /** Stops participating in Raft, and rejects further requests with the error `why`. */
   withdraw(why: ClusterError): void;
-  /** Returns a snapshot of the whole state. It is linearizable unless `onStale` was called. */
+  /**
+   * Returns a snapshot of the whole cluster state. If there is no leader, the snapshot may be outdated and `onStale` is
+   * called.
+   */
   snapshot(
     onStale: (staleness: Staleness) => void,
   ): Promise<{ index: RaftIndex; data: Uint8Array }>;
-  /** Call when the result of `namedManagers` has changed. */
+  /**
+   * Call when the leader has sent a new list of managers, that is, when `ManagerOptions.namedManagers` returns a
+   * different value.
+   */
   managersNamed(): void;
   /** Call when the disk space state has changed. */
   useDisk(space: DiskSpace): void;
@@ -148,11 +169,14 @@ export type Manager = {
 export type ManagerWorkers = {
   consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
   state: WorkerClient<StateInput, StateResponse, StateOutput>;
-  /** The channel between the two threads. Each receives its port in `init`. */
+  /**
+   * The two ends of the message channel between the state and Raft threads. Each thread receives its end in its `init`
+   * message.
+   */
   line: { state: MessagePort; consensus: MessagePort };
   raftDir: string;
   stateDir: string;
-  /** Called once both threads are ready. */
+  /** Opens the state database for reading on the main thread. Called once both threads are ready. */
   openReader(): StateReader;
 };
 
@@ -184,7 +208,7 @@ export async function startManagerWithWorkers(
 ): Promise<Manager> {
   const { nodeId, log } = options;
   const { consensus, state } = workers;
-  /** Set only between the end of startup and `stop`. */
+  /** The main thread's reader of the state database. Undefined during startup and after `stop`. */
   let reader: StateReader | undefined;
   const readIfOpen = <T>(read: (view: ClusterView) => T) => reader?.read(read);
   const standing = createMembershipStatus({
@@ -239,7 +263,8 @@ export async function startManagerWithWorkers(
 
   const ready = await initThreads(options, workers);
   applied.begin(ready.appliedIndex);
-  // Keep the status from a `status-changed` event that arrived before the response, because it is newer.
+  // Use the status from the `init` response only if no `status-changed` event has arrived yet, because such an event is
+  // newer.
   if (standing.status().members.length === 0) standing.begin(ready.status);
   const tellNamed = () => consensus.notify({ type: "named", managers: options.namedManagers() });
   tellNamed();
@@ -317,14 +342,15 @@ export async function startManagerWithWorkers(
       await consensus.stop({ type: "stop" });
       await state.stop({ type: "stop" });
       barrier.stop();
-      // Calls that are still finishing look up node names for their errors, so clear the reader before closing it.
+      // Clear `reader` before closing it. Requests that are still finishing use it to look up node names for their
+      // error messages.
       reader = undefined;
       stateReader.close();
     },
   };
 }
 
-/** The operations that are passed straight to the Raft worker. */
+/** Implements the manager operations that are simply forwarded to the Raft worker thread. */
 function consensusOperations(
   consensus: ManagerWorkers["consensus"],
 ): Pick<Manager, "freshStatus" | "changeMembership" | "transferLeadership"> {
@@ -406,7 +432,7 @@ function faultLog(log: Logger) {
   return (peer: NodeId, fault: string): void => {
     const nowMs = performance.now();
     if (nowMs - (toldAtMs.get(peer) ?? Number.NEGATIVE_INFINITY) < FAULT_LOG_MS) return;
-    // Only Raft members are reported, which bounds the map.
+    // This map cannot grow without limit, because faults are reported only for Raft members.
     toldAtMs.set(peer, nowMs);
     log.error(
       { peer, fault },

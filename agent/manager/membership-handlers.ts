@@ -11,7 +11,10 @@ import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { removedNodeError } from "./peer-admission.ts";
 
-/** Time for a learner to catch up. After that its request fails, and it stays a learner and retries. */
+/**
+ * How long a joining manager (a Raft learner) has to catch up with the log. After that its join request fails; it
+ * remains a learner and sends the request again.
+ */
 const RAFT_JOIN_TIMEOUT_MS = 20_000;
 const RETRY_MS = 100;
 
@@ -37,10 +40,11 @@ export function membershipHandlers(
       const nodeId = callers.idOf(connection);
       const caller = await manager.read((view) => view.node(nodeId));
       if (!caller) throw removedNodeError(nodeId);
-      // This is a retry whose first response was lost.
+      // The node has already left, so this request is a retry after a lost response.
       if (hasLeft(caller)) return {};
       if (nodeId === options.nodeId) {
-        // The leader itself is leaving: transfer leadership, so that it retries with the next leader.
+        // The leader itself is leaving. Transfer leadership first; the node then repeats its leave request to the new
+        // leader.
         await manager.transferLeadership();
         throw callers.notLeader();
       }
@@ -57,7 +61,8 @@ export function membershipHandlers(
     },
     propose: async ({ data, term }, connection) => {
       requireLeader();
-      // A demoted manager's certificate still says manager until it is renewed.
+      // Check the role in the cluster state, because a demoted manager's certificate keeps the manager role until it is
+      // renewed.
       const caller = await callers.node(connection, ({ role }) => role === "manager");
       if (caller.role !== "manager") {
         throw new ClusterError(

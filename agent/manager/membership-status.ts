@@ -1,7 +1,7 @@
 /**
- * This manager's view of its Raft group: the leader, the time without one, and whether the manager itself participates.
- * It withdraws ("stands aside") if its binary is older than the cluster or its state has diverged, and pauses while its
- * disk is full. Requests are then rejected with the reason.
+ * This manager's view of its Raft group: the leader, the time without a leader, and whether this manager participates.
+ * The manager withdraws from Raft if its binary is too old for the cluster or its state has diverged, and pauses while
+ * its disk is full. Requests are then rejected with the reason.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -15,9 +15,12 @@ export const NO_SPACE = "no-space";
 
 export type MembershipStatus = {
   readonly watch: LeaderWatch;
-  /** Returns the last Raft status. A withdrawn manager reports no leader. */
+  /** Returns the last Raft status. A manager that has withdrawn from Raft reports no leader. */
   status(): RaftStatus;
-  /** Like `status()`, but without a leader `isReachable` reflects this manager's own contact with each member. */
+  /**
+   * Like `status()`, but while there is no leader, each member's `isReachable` says whether this manager has recently
+   * heard from it.
+   */
   shownStatus(): RaftStatus;
   /** Sets the initial Raft status without notifying listeners. */
   begin(status: RaftStatus): void;
@@ -32,13 +35,16 @@ export type MembershipStatus = {
   useDisk(space: DiskSpace): void;
   /** Whether Raft messages may be exchanged with that peer. */
   mayExchangeWith(peer: NodeId): boolean;
-  /** @throws {ClusterError} the reason for the withdrawal, if this manager has withdrawn; its state may be outdated. */
+  /**
+   * Throws the reason for the withdrawal if this manager has withdrawn from Raft, because its state may then be
+   * outdated.
+   */
   rejectIfWithdrawn(): void;
-  /** @throws {ClusterError} unavailable, with reason NO_SPACE, while disk space is low or critical. */
+  /** Throws an `unavailable` error with reason NO_SPACE while disk space is low or critical. */
   rejectIfDiskLow(): void;
   /**
-   * Fails immediately if this manager has withdrawn or its disk is full, instead of waiting for a leader that it cannot
-   * hear from. @throws {ClusterError}
+   * Throws if this manager has withdrawn from Raft or its disk is full. It receives no Raft messages in those cases, so
+   * waiting for a leader would be pointless.
    */
   rejectIfNotInRaft(): void;
 };
@@ -46,7 +52,7 @@ export type MembershipStatus = {
 export function createMembershipStatus(options: {
   nodeId: NodeId;
   nameOf: (nodeId: NodeId) => string | undefined;
-  /** See `ManagerOptions.isEvicted`. */
+  /** Returns true if the node was evicted by `--force-new-cluster`. Raft messages from such nodes are ignored. */
   isEvicted?: ((nodeId: NodeId) => boolean) | undefined;
   log: Logger;
 }): MembershipStatus {
@@ -87,7 +93,8 @@ export function createMembershipStatus(options: {
     watch,
     status: () => status,
     shownStatus: () => {
-      // Before that, the other managers may simply not have sent anything yet.
+      // Do not report managers as unreachable right after the leader is lost, because they may not have sent a message
+      // yet.
       if ((watch.lostMs() ?? 0) < STALE_AFTER_MS) return status;
       const members = status.members.map((m) => ({
         ...m,
@@ -140,7 +147,7 @@ export function createMembershipStatus(options: {
   };
 }
 
-/** Returns the status as a withdrawn manager reports it. */
+/** Returns the status without a leader, which is how a manager that has withdrawn from Raft reports it. */
 function withoutLeader(status: RaftStatus): RaftStatus {
   const { leaderId: _, ...rest } = status;
   return { ...rest, isLeader: false };

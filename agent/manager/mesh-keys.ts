@@ -17,7 +17,7 @@ const PERIOD_MS = 5_000;
 const KEY_BYTES = 32;
 
 export type MeshKeyController = {
-  /** Checks the keys immediately when a network has changed. */
+  /** Processes applied state changes, and checks the keys immediately if a network has changed. */
   take(output: StateOutput): void;
   stop(): void;
 };
@@ -67,7 +67,8 @@ export function startMeshKeys(options: {
     isRunning = true;
     step()
       .catch((error: unknown) => {
-        // Leadership moved, the cluster object changed or there is no data key yet; the next round retries.
+        // Expected if the leader changed, the cluster object was updated concurrently, or there is no data key yet to
+        // encrypt the new key with. The next periodic run retries.
         if (!(error instanceof ClusterError)) throw error;
         log.debug(
           { err: error.message, code: error.code },

@@ -46,7 +46,8 @@ export function networkHandlers(options: {
       callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const own = await manager.read((view) => {
-        // The node repeats its report until the names arrive in its assignments.
+        // This throws while the cluster's feature level is too low. No names are lost, because the node repeats its
+        // report until they appear in its assignments.
         requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of standalone containers");
         return attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId);
       });

@@ -1,6 +1,7 @@
 /**
- * Allocates a mesh index and address for each joining node, and creates its node object. Joins that arrive during a
- * proposal are batched into the next one, so a thousand concurrent joins need few Raft rounds and do not conflict.
+ * Creates the node object for each joining node, and allocates its unique index and its address in the overlay mesh.
+ * Joins that arrive while a proposal is in flight are batched into the next proposal, so a thousand concurrent joins
+ * need few Raft round trips and do not conflict.
  */
 import { assert } from "../../core/assert.ts";
 import type { Draft } from "../../core/store/action.ts";
@@ -13,8 +14,8 @@ export type NewNode = Omit<Draft<"node">, "index" | "meshAddress">;
 type Waiter = { node: NewNode; resolve(): void; reject(error: unknown): void };
 
 /**
- * Returns a function that resolves once the node is stored. @throws {ClusterError} failed-precondition if the cluster
- * is full.
+ * Returns a function that registers a new node and resolves once the node is stored. That function throws a
+ * failed-precondition ClusterError if the cluster is full.
  */
 export function createNodeRegistrar(
   manager: Pick<Manager, "state" | "propose">,
@@ -23,15 +24,15 @@ export function createNodeRegistrar(
   let isRunning = false;
 
   /**
-   * Asks the state thread for free indexes and addresses. If its state is behind, the proposal is rejected, and the
-   * thread has caught up by the retry.
+   * Asks the state thread for unused node indexes and mesh addresses. If that thread lags behind, it may return values
+   * that are already taken; the proposal is then rejected and retried with new values.
    */
   const choose = async (count: number) => {
     const answer = await manager.state.request({ type: "choose-places", count });
     assert(answer.type === "places", "unexpected response to choose-places");
     return answer.places;
   };
-  /** Creates as many of the nodes as there are free indexes for, and returns that number. */
+  /** Creates as many of the nodes as there are unused node indexes, and returns the number of nodes created. */
   const enter = (nodes: readonly NewNode[]): Promise<number> =>
     allocateWithRetry(
       () => choose(nodes.length),

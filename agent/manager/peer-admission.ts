@@ -1,9 +1,11 @@
 /**
- * Admission check for a manager's RPC port, in addition to the certificate. It runs after a peer's hello and before
- * each request and notification. Pure; lifecycle/managing.ts supplies the facts.
+ * Decides whether a peer with a valid certificate may use a manager's RPC port. The check runs after the peer's
+ * handshake and before each request and notification. It has no side effects; lifecycle/managing.ts supplies its
+ * inputs.
  *
- * The local state may be stale, so only irreversible facts reject a peer here. Unknown nodes and apparent workers are
- * checked linearizably by the handlers (callers.ts), and Raft filters its own messages (core/raft/peer-filter.ts).
+ * The local state may be stale, so a peer is rejected here only for reasons that cannot change back, such as its
+ * removal. Nodes that are unknown or appear to be workers are checked with a linearizable read by the handlers
+ * (callers.ts), and Raft filters its own messages (core/raft/peer-filter.ts).
  */
 import { ClusterError, reasonDetails } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
@@ -13,21 +15,25 @@ import type { PeerIdentity } from "../../net/rpc/peer.ts";
 import type { Call } from "../../net/rpc/server.ts";
 
 export type AdmissionFacts = {
-  /** The cluster's feature level in the locally applied state. */
+  /**
+   * The cluster's feature level, according to this manager's local state. Managers whose version supports only a lower
+   * level are rejected.
+   */
   level: number;
-  /** The peer's node was removed (departures.ts). */
+  /** True if the peer's node has been removed from the cluster (see departures.ts). */
   wasRemoved: boolean;
 };
 
 /**
- * @throws {ClusterError} forbidden for a removed node; failed-precondition for a manager that is older than the
- * cluster.
+ * Checks that the peer may make this call.
+ * @throws {ClusterError} forbidden for a removed node; failed-precondition for a manager whose version is too old for
+ * the cluster.
  */
 export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): void {
   if (facts.wasRemoved) throw removedNodeError(peer.nodeId ?? "");
   if (peer.role !== "manager" || call.level >= facts.level) return;
-  // Version 0.1.0 has no feature levels. Its `docker info` shows an error only if the session is rejected with the
-  // `nodeRemoved` text, so reject all of its calls.
+  // An outdated manager is normally refused only manager calls. Version 0.1.0 is refused all calls, including its
+  // session, because its `docker info` shows an error only if the session is rejected with the `nodeRemoved` text.
   const isMute = call.level === FIRST_LEVEL;
   if (call.role !== "manager" && !isMute) return;
   throw new ClusterError(
@@ -37,7 +43,7 @@ export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): vo
   );
 }
 
-/** Creates the error for a removed node, which shows the message in its `docker info`. */
+/** Creates the error that is sent to a removed node. That node shows the message in `docker info`. */
 export function removedNodeError(nodeId: NodeId): ClusterError {
   return new ClusterError(
     "forbidden",

@@ -1,11 +1,11 @@
 /**
- * Routes Raft messages. The Raft thread connects directly to the peers that it is configured with; its other messages
- * come here and use the node's connection pool.
+ * Routes Raft messages to other managers. The Raft thread connects directly to the peers that it is configured with.
+ * Messages to any other peer are passed to this module and sent over the node's connection pool.
  *
- * Peers are authenticated by certificate, so the source address of a peer's connection reveals a changed address. While
- * the known address fails, the two are tried alternately, until the peer announces the new one with `raft-join`. An
- * entirely unknown peer is dialed at its source address on the default port, because it may lead a cluster whose
- * managers have all been replaced (core/raft/peer-filter.ts, S5).
+ * Peers are authenticated by certificate, so the source address of an inbound connection shows when a peer's address
+ * has changed. While the configured address fails, it is tried alternately with that source address, until the peer
+ * announces its new address with `raft-join`. A completely unknown peer is dialed at its source address on the default
+ * port, because it may lead a cluster whose managers have all been replaced (core/raft/peer-filter.ts, S5).
  */
 import type { NodeId } from "../../core/ids.ts";
 import type {
@@ -22,7 +22,10 @@ export type PeerRoutes = {
   /** Sends the Raft thread its peer list and credentials if they have changed. */
   syncPeers(): void;
   setTls(tls: TlsIdentity): void;
-  /** Sends a message for which the Raft thread has no connection. */
+  /**
+   * Sends a Raft message over the node's connection pool. Used when the Raft thread has no direct connection to the
+   * peer.
+   */
   send(to: NodeId, data: Uint8Array): void;
   /** Records that a connection to the peer failed or closed. */
   failed(peer: NodeId): void;
@@ -34,11 +37,11 @@ export function createPeerRoutes(options: {
   nodeId: NodeId;
   consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
   standing: MembershipStatus;
-  /** See `ManagerOptions`. */
+  /** The TLS identity with which the Raft thread connects directly to other managers. */
   tls: TlsIdentity | undefined;
   lastKnownAddr(nodeId: NodeId): string | undefined;
   sendRaft(to: NodeId, addr: string, data: Uint8Array): boolean;
-  /** Returns the cluster's feature level. Peers below it are not contacted. */
+  /** Returns the cluster's feature level. Managers that support only a lower level are not contacted. */
   level(): number;
 }): PeerRoutes {
   const { nodeId, consensus, standing } = options;
@@ -87,7 +90,7 @@ export function createPeerRoutes(options: {
 }
 
 function createRoaming() {
-  /** One entry for each manager that has contacted this one. */
+  /** The source address from which each other manager last contacted this one. */
   const peers = new Map<NodeId, { host: string; isTried: boolean }>();
   return {
     seen: (nodeId: NodeId, host: string) => {

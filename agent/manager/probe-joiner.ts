@@ -1,9 +1,10 @@
 /**
- * Checks that the leader can dial a host that joins as a manager, before anything is stored. Managers dial each other,
- * so an unreachable one could never participate.
+ * Checks that the leader can connect to a host that is joining as a manager, before anything is stored. Managers
+ * connect to each other, so an unreachable manager could never participate.
  *
- * The host listens during its join and sends a random token to each caller, because a private address may lead to a
- * different machine. Version 0.1.0 does not support the probe and joins without it.
+ * The joining host listens during its join and sends a random token on each connection. The token proves that the right
+ * host was reached, because a private address may lead to a different machine. Version 0.1.0 does not support this
+ * check and joins without it.
  */
 import { connect, type Socket } from "node:net";
 import { z } from "zod";
@@ -43,7 +44,10 @@ export async function probeJoiner(
   if (trouble !== undefined) throw unreachableJoinerError(place, joiner.peer.address, trouble);
 }
 
-/** Asks the joining host to listen. Returns undefined if it runs version 0.1.0. */
+/**
+ * Asks the joining host to open a listener for the reachability check. Returns undefined if the host runs version
+ * 0.1.0, which does not support the check.
+ */
 async function requestListener(
   joiner: RpcConnection,
   timeoutMs: number,
@@ -60,7 +64,10 @@ async function requestListener(
   }
 }
 
-/** Dials the host until it sends the token. Returns undefined on success, or else the last failure. */
+/**
+ * Dials the joining host repeatedly until it sends the expected token (`word`). Returns undefined on success, or else a
+ * description of the last failure.
+ */
 async function dialUntilToken(
   { addr, word }: ProbeTarget,
   patience: ProbeTimeouts,

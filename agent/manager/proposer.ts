@@ -38,15 +38,15 @@ const LEADER_POLL_MS = 50;
 /** How long a proposal waits for a new leader while a leader with low disk space transfers leadership. */
 const HANDOVER_WAIT_MS = 5_000;
 const FORWARD_TIMEOUT_MS = 5_000;
-/** Minimum number of proposal IDs that a leader remembers for deduplication. */
+/** Minimum number of proposal IDs that a leader remembers in order to detect duplicates. */
 const TAKEN_MIN = 20_000;
 
 export type Leader = { nodeId: NodeId; addr: string; term: number };
 
 export type Proposer = {
-  /** See `Manager.proposeRaw`. */
+  /** Sends a proposal to the leader, and resolves once it has been applied on this manager. */
   propose(proposal: Proposal): Promise<{ index: RaftIndex }>;
-  /** See `Manager.proposeAsLeader`. */
+  /** Appends an encoded proposal to the Raft log as the leader of `term`, and resolves when it is committed. */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
   /** Fails pending proposals with an error saying that their outcome is unknown. */
   stop(): void;
@@ -58,7 +58,7 @@ type ProposerOptions = {
   standing: MembershipStatus;
   applied: ApplyTracker;
   barrier: ReadBarrier;
-  /** See `ManagerOptions.forwardProposal`. */
+  /** Forwards an encoded proposal to the leader, and resolves when the leader has committed it. */
   forwardProposal(leader: Leader, data: Uint8Array, timeoutMs: number): Promise<void>;
 };
 
@@ -67,10 +67,10 @@ type Attempt = {
   data: Uint8Array;
   expected: ExpectedOutcome;
   deadlineMs: number;
-  /** Deadline for retrying a leader that is out of disk space. */
+  /** The time until which the proposal is retried if the leader rejects it for lack of disk space. */
   refusedUntilMs: number;
   restoredBefore: number;
-  /** A leader may have appended the proposal. */
+  /** True if a leader may already have appended the proposal to its log. */
   isUncertain: boolean;
 };
 
@@ -102,8 +102,8 @@ export function createProposer(options: ProposerOptions): Proposer {
   };
 
   /**
-   * Retries a read barrier until it succeeds or the deadline passes. Resending without a barrier could apply the
-   * proposal twice.
+   * Waits until this manager has applied everything that is committed (a read barrier), retrying until the deadline.
+   * Returns false on timeout. This must precede resending a proposal, which could otherwise be applied twice.
    */
   const settleBy = async (deadlineMs: number): Promise<boolean> => {
     while (performance.now() < deadlineMs) {
@@ -125,16 +125,19 @@ export function createProposer(options: ProposerOptions): Proposer {
       return;
     }
     if (error.details["reason"] === NO_SPACE) {
-      // The proposal was not appended. The leader is transferring leadership, so wait for the next one.
+      // The leader is out of disk space and did not append the proposal. It is transferring leadership, so wait for the
+      // next leader.
       if (performance.now() >= attempt.refusedUntilMs) throw error;
       await standing.waitForChange(LEADER_POLL_MS);
       return;
     }
     if (!["proposal-dropped", "unavailable", "deadline"].includes(error.code)) {
-      // This rejection, for example after a demotion, does not rule out that an earlier attempt was appended.
+      // The error is final, for example after a demotion. If an earlier attempt may have been appended, report the
+      // outcome as unknown instead.
       throw attempt.isUncertain ? noQuorumError(watch, true) : error;
     }
-    // The proposal may have been appended; see the file header.
+    // The proposal may or may not have been appended. Wait until its outcome is applied, or until a read barrier shows
+    // that resending is safe (see the file header).
     attempt.isUncertain = true;
     const settled = settleBy(attempt.deadlineMs).then((isSettled) => {
       attempt.isUncertain = !isSettled;
@@ -198,8 +201,9 @@ export function createProposer(options: ProposerOptions): Proposer {
 }
 
 /**
- * Appends proposals, deduplicating them by ID within a term. A proposal is resent if its response is lost, and a
- * barrier in the same term cannot tell whether it will still commit.
+ * Returns a function that appends proposals on the leader and ignores duplicates with the same ID in the same term.
+ * Duplicates occur when a follower resends a proposal after a lost response, because it cannot tell whether the first
+ * copy will still commit.
  */
 function createDeduplicatingAppender({
   consensus,
@@ -218,7 +222,8 @@ function createDeduplicatingAppender({
     const known = taken.get(id);
     if (known?.term === term) return known.work;
     const work = append(data, term);
-    // This is a delayed attempt for an old term. Raft rejects it, and the record of the later term must stay.
+    // This is a delayed copy from an older term, which Raft rejects. Do not let it overwrite the entry recorded for the
+    // newer term.
     if (known && known.term > term) return work;
     taken.set(id, { term, work });
     work.catch((error: unknown) => {

@@ -23,7 +23,7 @@ export type RaftMemberDeps = {
   me: () => { nodeId: string; advertiseAddr: string };
   otherManagers: () => ManagerAddress[];
   ask: AskManagers;
-  /** Absent in the simulator, which encrypts nothing. */
+  /** Fetches and rotates the keys that encrypt secrets. Absent in the test simulator, which encrypts nothing. */
   keys?: DataKeyController;
   log: Logger;
 };
@@ -34,22 +34,25 @@ export type RaftMember = {
    * @throws {ClusterError} if that fails within the timeout.
    */
   join(parts: Parts, timeoutMs: number, isCurrent: () => boolean): Promise<void>;
-  /** Joins Raft, then maintains the membership and data keys until `isCurrent` returns false. */
+  /**
+   * Joins Raft, then periodically checks this manager's Raft membership and data keys until `isCurrent` returns false.
+   */
   keep(parts: Parts, isCurrent: () => boolean): Promise<void>;
   /** Runs the next check immediately. Call when the cluster object may have changed. */
   wake(): void;
 };
 
 /**
- * Creates the membership keeper. The manager is passed to each call, because it is recreated when the node's role
- * changes.
+ * Creates the controller that keeps this manager in the Raft group. The manager is passed to each call, because it is
+ * recreated when the node's role changes.
  */
 export function createRaftMember(ports: RaftMemberDeps): RaftMember {
   const { keys, log } = ports;
 
   /**
-   * Whether this node is a voter at its current address, with a leader. The local log alone is not enough: the node may
-   * have been removed and promoted again while offline, or a join may have been interrupted.
+   * Returns true if this node is a Raft voter at its current address and a leader is known. Being listed in the local
+   * log is not enough: the node may have been removed and promoted again while offline, or a join may have been
+   * interrupted.
    */
   const isInRaft = (manager: Manager): boolean => {
     const me = ports.me();
@@ -75,7 +78,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
       return;
     }
     if (ports.otherManagers().length === 0) {
-      // This is the only manager, and it is about to elect itself.
+      // There is no other manager to ask. This one is about to elect itself, so fail now and let the caller retry.
       throw new ClusterError(
         "not-leader",
         "Cannot record this manager's Raft membership: it is the only manager and has not been elected leader yet",

@@ -1,6 +1,7 @@
 /**
- * The ReadIndex barrier: a read that has passed it sees every write acknowledged earlier. Without a leader, reads that
- * may be stale pass anyway and all others are rejected (leader-watch.ts has the timeouts).
+ * Implements linearizable reads with Raft's ReadIndex: a read that has waited at this barrier sees every write
+ * acknowledged earlier. While there is no leader, reads that tolerate stale data proceed anyway, and the remaining
+ * reads are rejected (leader-watch.ts has the timeouts).
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -14,15 +15,18 @@ import type { ApplyTracker } from "./applied.ts";
 import { REFUSE_AFTER_MS, STALE_AFTER_MS } from "./leader-watch.ts";
 import type { MembershipStatus } from "./membership-status.ts";
 
-/** Timeout of one ReadIndex round. An election normally takes less than half of it. */
+/** Timeout of one Raft ReadIndex request. A leader election normally takes less than half as long. */
 const READ_TIMEOUT_MS = 10_000;
 
 export type ReadBarrier = {
-  /** Runs one ReadIndex round and waits until its index is applied. @throws {ClusterError} if the round fails. */
+  /**
+   * Gets the commit index from the leader (ReadIndex) and waits until this manager has applied it. @throws
+   * {ClusterError} if either step fails.
+   */
   round(): Promise<void>;
   /**
-   * Resolves once all previously acknowledged writes are applied here. For a stale read, returns how long there has
-   * been no leader.
+   * Resolves with undefined once this manager has applied all previously acknowledged writes. If there is no leader and
+   * `mayBeStale` is true, resolves instead with the time in ms since the leader was lost.
    * @throws {ClusterError} no-quorum, unavailable.
    */
   pass(mayBeStale: boolean): Promise<number | undefined>;
@@ -43,7 +47,7 @@ export function createReadBarrier(options: {
   });
   const leaderless = watchLeaderless(standing);
 
-  /** Retries rounds until one succeeds. */
+  /** Retries the ReadIndex request until it succeeds or the deadline passes. */
   const attempt = async (isOver: () => boolean): Promise<undefined> => {
     const deadlineMs = performance.now() + READ_TIMEOUT_MS;
     for (;;) {
@@ -84,8 +88,8 @@ export function createReadBarrier(options: {
 }
 
 /**
- * Batches concurrent callers. Callers that arrive during a round share the next one, because a round must start after
- * the call.
+ * Wraps `run` so that concurrent callers share one execution. Callers that arrive while it is running wait for the next
+ * execution, because a read is linearizable only if its ReadIndex request starts after the call.
  */
 function sharedRounds(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined;

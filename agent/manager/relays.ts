@@ -1,8 +1,10 @@
 /**
- * Spreads node sessions over the managers. In a large cluster the leader redirects nodes to followers, which relay
- * their sessions (net/rpc/relay.ts). This distributes TLS handshakes, connections and the fan-out of shared updates.
+ * Spreads the nodes' session connections over the managers. In a large cluster the leader redirects nodes to followers,
+ * which relay their sessions to the leader (net/rpc/relay.ts). This distributes the cost of TLS handshakes, of
+ * connections and of broadcasting updates to all nodes.
  *
- * In small clusters every node connects to the leader. Managers always do, because Raft tells them who it is.
+ * In small clusters every node connects directly to the leader. Managers always do so, because they know the leader
+ * from Raft.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -14,9 +16,13 @@ import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
 import type { Manager } from "./manager.ts";
 
-/** Number of sessions that the leader always holds directly. */
+/**
+ * The leader accepts this many node sessions directly before it redirects further nodes to followers, which relay them.
+ */
 export const DIRECT_MIN = 64;
-/** A large cluster counts as small again at this many nodes. The hysteresis prevents flapping. */
+/**
+ * Relaying is turned off again when the cluster shrinks to this many nodes. The gap to DIRECT_MIN prevents flapping.
+ */
 const SMALL_AGAIN_AT = 48;
 /** Interval between checks of the cluster size. */
 const CHECK_PERIOD_MS = 5_000;
@@ -64,10 +70,10 @@ export function createRelays(
     isBehind(): boolean;
     /** Number of sessions that this leader holds, including relayed ones. */
     sessionCount(): number;
-    /** @throws {ClusterError} forbidden if the caller is no longer a manager. */
+    /** Checks that the calling node is still a manager. @throws {ClusterError} forbidden if it is not. */
     admitManager(connection: RpcConnection): void;
     notLeader(): ClusterError;
-    /** Credits a heartbeat to nodes whose relay has stalled, so that they are not marked down. */
+    /** Records a heartbeat on behalf of nodes whose relaying manager has stalled, so that they are not marked down. */
     creditHeartbeats(nodes: RpcConnection[]): void;
   },
 ): Relays {
@@ -81,7 +87,10 @@ export function createRelays(
     serving: options.serving,
     onSilent: options.creditHeartbeats,
   });
-  /** Returns the follower with the fewest relayed sessions, if it has fewer than the leader holds directly. */
+  /**
+   * Returns the follower that relays the fewest node sessions, provided that it has fewer than the leader's direct
+   * sessions. Returns undefined if the leader should accept the next session itself.
+   */
   const lighter = () => {
     const loads = relayed.loads();
     const ownCount = options.sessionCount() - loads.reduce((sum, { count }) => sum + count, 0);
@@ -100,7 +109,8 @@ export function createRelays(
     if (!isCounted) isLarge = options.nodeCount() > (isLarge ? SMALL_AGAIN_AT : DIRECT_MIN);
     isCounted = true;
     const { isLeader, leaderId, members } = status();
-    // A manager behind NAT does not relay, because it sees different source addresses than the leader.
+    // Only followers in a large cluster relay sessions. A manager behind NAT does not, because it sees different source
+    // addresses than the leader would.
     if (isLeader || !isLarge || options.isBehind()) {
       relay.rest();
       return;
@@ -109,7 +119,10 @@ export function createRelays(
     if (leader) relay.follow({ nodeId: leader.nodeId, addr: leader.addr });
   };
   const timer = setInterval(follow, CHECK_PERIOD_MS);
-  /** Wraps `open` so that a session is opened here, relayed or redirected. */
+  /**
+   * Wraps the `session-open` handler. In a large cluster, a follower relays the session to the leader, and a busy
+   * leader redirects the node to a follower.
+   */
   const spread =
     (open: OpenSession): OpenSession =>
     async (params, connection) => {
@@ -128,7 +141,10 @@ export function createRelays(
         },
       );
     };
-  /** Rotates the manager list in join responses, because a new node connects to the first entry. */
+  /**
+   * Rotates the manager list in join responses. A new node connects to the first entry, so this spreads new nodes over
+   * the managers.
+   */
   const spreadJoins =
     (issue: IssueCertificate): IssueCertificate =>
     async (params, connection) => {

@@ -1,6 +1,6 @@
 /**
  * Runs on the leader and reconciles each node's effective role (`role`) and the Raft membership with `spec.Role`. Each
- * round makes at most one change.
+ * run makes at most one change.
  *
  * Promotion only sets the role; the node then renews its certificate and joins Raft itself. Demotion removes the member
  * from Raft first, so that a worker never has a vote.
@@ -60,7 +60,8 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
     }
     const known = new Set(nodes.map((n) => n.id));
     for (const member of status.members) {
-      // Remove members whose node was deleted. Skip this node, whose object may not be applied yet after an init.
+      // Remove Raft members whose node object was deleted. Skip this manager itself, because right after `swarm init`
+      // its node object may not exist yet.
       if (known.has(member.nodeId) || member.nodeId === options.nodeId || nodes.length === 0)
         continue;
       await removeMember(member.nodeId);
@@ -93,7 +94,8 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
     isRunning = true;
     step()
       .catch((error: unknown) => {
-        // Leadership moved, another change is in progress or a version is stale; the next round retries.
+        // Expected if the leader changed, another membership change is in progress or a node was updated concurrently.
+        // The next periodic run retries.
         if (error instanceof ClusterError)
           log.debug(
             { err: error.message, code: error.code },

@@ -22,11 +22,17 @@ const REPORT_TIMEOUT_MS = 10_000;
 type NodeSession = {
   nodeId: NodeId;
   connection: RpcConnection;
-  /** The generation last sent. A node that does not reach it has lost a message. */
+  /**
+   * Sequence number of the last assignment message sent in this session. The node compares it with its own count to
+   * detect lost messages.
+   */
   generation: number;
-  /** The manager list last sent, as JSON. Set only for quiet sessions, whose heartbeats omit an unchanged list. */
+  /**
+   * The manager list last sent to the node, as JSON. Set only if the node asked for low-traffic heartbeats
+   * (`mayBeQuiet`), whose responses omit the list while it is unchanged.
+   */
   toldManagers?: string;
-  /** An assignment was withheld because it could not be decrypted. */
+  /** True if an assignment was not sent to the node because it could not be decrypted. */
   isPartial?: boolean;
 };
 
@@ -36,14 +42,20 @@ export type NodeSessions = {
     connection: RpcConnection,
     applied: RpcNotes["assignments-applied"]["body"],
   ): void;
-  /** Routes the state worker's session outputs to their connections. */
+  /** Forwards the state thread's messages for node sessions, such as assignments, to the nodes' connections. */
   onStateOutput(output: StateOutput): void;
-  /** Call after fetching data keys. Closes the sessions with withheld assignments, so that they reopen. */
+  /**
+   * Call after new data keys have been fetched. Closes the sessions whose assignments could not be decrypted earlier,
+   * so that those nodes reconnect and receive everything.
+   */
   keysLearned(): void;
   /** Returns the connection of the node's session, if this manager holds it. */
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
   count(): number;
-  /** Credits a heartbeat to these nodes, whose own heartbeats are stuck at a relay. */
+  /**
+   * Records a heartbeat on behalf of these nodes, whose own heartbeats are stuck at the manager that relays their
+   * sessions.
+   */
   creditHeartbeats(connections: readonly RpcConnection[]): void;
 };
 
@@ -62,7 +74,10 @@ export function createNodeSessions(options: {
   const forgetOf = (nodeId: NodeId) => {
     for (const [id, held] of sessions) if (held.nodeId === nodeId) sessions.delete(id);
   };
-  /** @throws {ClusterError} not-found if the session has ended or belongs to another node. */
+  /**
+   * Returns the calling node's session. @throws {ClusterError} not-found if the session has ended or belongs to another
+   * node.
+   */
   const mustHold = (sessionId: string, connection: RpcConnection): NodeSession => {
     callers.requireLeader();
     const nodeId = callers.idOf(connection);
@@ -93,7 +108,8 @@ export function createNodeSessions(options: {
           held.isPartial = true;
         })
       : output.message;
-    // Close the connection if the message was dropped, because the node would notice the gap only at the next update.
+    // If the message could not be sent, close the connection so that the node resynchronizes. Otherwise it would notice
+    // the loss only at the next update.
     if (!held.connection.note("assignments", { sessionId, message })) held.connection.close();
   };
   const endSession = ({ sessionId, reason }: Extract<StateOutput, { type: "session-end" }>) => {
@@ -113,7 +129,8 @@ export function createNodeSessions(options: {
         const { peer, level, peerAheadMs } = connection;
         const sessionId = Buffer.from(options.random.bytes(16)).toString("hex");
         forgetOf(nodeId);
-        // Register the session first, because the complete assignment set follows the response immediately.
+        // Register the session before opening it in the state thread, because that thread sends the node's assignments
+        // immediately after its response.
         sessions.set(sessionId, { nodeId, connection, generation: 0 });
         connection.onClose(() => {
           if (!sessions.delete(sessionId)) return;
@@ -203,8 +220,8 @@ export function createNodeSessions(options: {
 }
 
 /**
- * Marks a node as behind NAT if its connection arrives from another address than it dialed from. Only the manager can
- * observe this, so the node's own claim is dropped.
+ * Marks a node as behind NAT if its connection arrives from a different address than the one it dialed from. Only the
+ * manager can observe this, so any NAT fields that the node sent itself are discarded.
  */
 function withNatInfo(
   { behind: _claimed, isLetThrough: _claimedToo, ...description }: NodeDescription,

@@ -1,9 +1,11 @@
 /**
- * Tracks the object version at which each node's spec, and the cluster's, last changed. Managers also write these
- * objects (address, role, keys), several times a second after a join. A client's update must conflict only if the spec
- * itself changed since the client read it. Services store this version as `specVersion`.
+ * Tracks the object version at which the spec of each node, and of the cluster, last changed. A client's update should
+ * conflict only if the spec changed since the client read it. The plain object version is too strict, because managers
+ * also write other fields (address, role, keys), several times a second after a join. Services need no tracking,
+ * because they store this version as `specVersion`.
  *
- * Only changes since this manager started are known; for older versions the object's version must match exactly.
+ * Only changes since this manager started are known. If the client read the object before that, its version must match
+ * exactly.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
@@ -13,7 +15,8 @@ import type { ClusterView } from "../../core/store/view.ts";
 
 export type SpecVersions = {
   /**
-   * Returns the version to use for an update, given the version that the client read.
+   * Checks that the object's spec has not changed since `version`, which the client read. Returns the object's current
+   * version, on which to base the update.
    * @throws {ClusterError} version-conflict
    */
   seen(object: NodeObject | Cluster, version: number): number;

@@ -1,7 +1,7 @@
 /**
- * Tracks whether the current HTTP request may be served without a leader, and whether it was. Only GET and HEAD may.
- * The flag is kept in async-local storage, so handlers need not pass it: the API opens the scope and sets the header,
- * and the node's `read` consults it.
+ * Tracks whether the current HTTP request may be served from stale local state while there is no leader, and whether
+ * that happened. Only GET and HEAD requests may. The flag is kept in async-local storage, so handlers need not pass it
+ * along: the API opens the scope and sets the response header, and the node's `read` function consults the flag.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { RaftIndex } from "../../core/ids.ts";
@@ -16,12 +16,15 @@ export type ReadMark = { stale?: Staleness };
 
 const scope = new AsyncLocalStorage<ReadMark>();
 
-/** Runs a request that may be served stale. Afterwards `mark.stale` is set if it was. */
+/** Runs a request that may be served from stale local state. If that happens, `mark.stale` is set. */
 export function runMayBeStale<T>(mark: ReadMark, run: () => T): T {
   return scope.run(mark, run);
 }
 
-/** Returns the current request's mark, or undefined if the request must not be stale. */
+/**
+ * Returns the object on which a stale read is recorded for the current request, or undefined if the request must not be
+ * served from stale state.
+ */
 export function currentReadMark(): ReadMark | undefined {
   return scope.getStore();
 }

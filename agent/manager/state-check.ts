@@ -1,9 +1,10 @@
 /**
- * Detects diverged state among managers. The leader periodically proposes a check entry, at which every manager hashes
- * its state, and then compares the digests. A manager that differs withdraws until it has been rebuilt from the others.
+ * Detects managers whose copy of the cluster state has diverged. The leader periodically proposes a check entry; every
+ * manager hashes its state when it applies that entry, and the leader compares the hashes. A manager that differs
+ * withdraws from Raft until it has been rebuilt from the others.
  *
- * The majority's state is taken as correct; without a majority, the leader's, because that is what users saw. Managers
- * of version 0.1.0 have no digests and are skipped.
+ * The majority's state is taken as correct. Without a majority the leader's state is, because that is what users saw.
+ * Managers of version 0.1.0 compute no hashes and are skipped.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex } from "../../core/ids.ts";
@@ -21,9 +22,9 @@ import type { Manager } from "./manager.ts";
  */
 const PERIOD_MS = 10 * 60_000;
 const FIRST_AFTER_MS = 60_000;
-/** How long a digest request waits for this manager to apply the check entry. */
+/** How long a request for this manager's state hash waits for the manager to reach the requested Raft index. */
 const DIGEST_WAIT_MS = 10_000;
-/** Number of digests kept for late requests. */
+/** Number of recent state hashes that are kept, in case the leader asks for one late. */
 const DIGESTS_MAX = 4;
 
 export type StateCheckOptions = {
@@ -94,7 +95,7 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
         try {
           return { peer, ...(await options.ask(peer, "state-digest", { index })) };
         } catch (error) {
-          // The manager is offline, lagging or runs version 0.1.0.
+          // Skip a manager that returns no hash: it is offline, lagging or runs version 0.1.0.
           if (!(error instanceof ClusterError)) throw error;
           return undefined;
         }

@@ -1,5 +1,6 @@
 /**
- * Explains a manager port that is in use because `docker swarm init` was run directly on the Docker Engine's socket.
+ * Improves the "address in use" error for the manager port when the cause is that someone ran `docker swarm init`
+ * directly against the Docker Engine, whose built-in swarm then holds the port.
  */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";

@@ -29,7 +29,7 @@ const ASK_TIMEOUT_MS = 2_000;
 const FIND_TIMEOUT_MS = 3_000;
 const CONNECTIONS_TIMEOUT_MS = 6_000;
 
-/** The calls that change the node's cluster membership or lock state. */
+/** The API calls that change the node's cluster membership or unlock it. */
 export type LifecycleSteps = Pick<ApiDeps, "init" | "join" | "leave" | "unlock" | "restore">;
 
 export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleSteps): ApiDeps {
@@ -145,7 +145,7 @@ async function managingMember(
   const managing = found();
   if (managing) return managing;
   const { state, isEntering, trouble } = now;
-  // Startup is blocked, either by a full disk or by files that need another version.
+  // Report why startup is blocked: the disk is full, or the data files need another shoal version.
   if (trouble && !isEntering && state.type !== "member") {
     throw new ClusterError("unavailable", trouble);
   }
@@ -267,7 +267,7 @@ async function metrics(
   const local = localComponentsOf(now);
   const manager = managerOf(now.state)?.manager;
   const meshStatus = await local?.askMesh("status", ASK_TIMEOUT_MS);
-  // Reading the kernel's counters may time out; serve the other metrics anyway.
+  // Reading the kernel's connection counters may time out. Serve the other metrics anyway.
   const connections = await local
     ?.askMesh("connections", ASK_TIMEOUT_MS)
     .catch((error: unknown) => {

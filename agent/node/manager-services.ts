@@ -108,7 +108,10 @@ export function startManagerServices(
   };
 }
 
-/** Rejects a caller that has a manager's certificate but was demoted or removed. */
+/**
+ * Wraps the RPC handlers so that they reject a caller that still has a manager's certificate but has been demoted or
+ * removed.
+ */
 function forManagersOnly(methods: ManagerMethods, rpc: ManagerRpc): RpcHandlers {
   const entries = Object.entries(methods).map(([name, handle]) => [
     name,

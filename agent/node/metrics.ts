@@ -12,11 +12,14 @@ export type NodeMetrics = {
   version: string;
   node: LocalNode;
   isSessionOpen: boolean;
-  /** Managers only. Only the leader has replication progress and reachability. */
+  /** The Raft status, on managers only. Replication progress and reachability are included only on the leader. */
   raft?: RaftStatus;
   /** Managers only: node counts from the locally applied state. */
   nodes?: NodeCounts;
-  /** Kernel objects repaired since the agent started, by kind. Absent outside a cluster. */
+  /**
+   * How many kernel networking objects have been found changed and repaired since the agent started, by kind. Absent
+   * outside a cluster.
+   */
   meshRepairs?: Record<string, number>;
   /** New connections that this node has load-balanced, by service and by virtual IP or published port. */
   connections?: { serviceName: string; family: string; face: string; connections: number }[];

@@ -2,8 +2,8 @@
  * The node's lifecycle: which operations exist, and in which state each is allowed. The operations are implemented in
  * lifecycle/.
  *
- * 1. An operation that fails before its commit point is rolled back (lifecycle/enter.ts).
- * 2. The local components (reconciler, mesh) start from their local stores, whether or not a manager is reachable.
+ * 1. An operation that fails before it has written node.json is rolled back (lifecycle/enter.ts).
+ * 2. The reconciler and mesh threads start from their own data on disk, whether or not a manager is reachable.
  * 3. Only the managers decide the node's role (`settings.role`).
  */
 import { existsSync } from "node:fs";
@@ -43,16 +43,25 @@ export type Node = {
   api: ApiDeps;
   /** Resumes the membership that node.json records, if any. */
   start(): Promise<void>;
-  /** Stops the node. If `farewell` is absent, systemd is asked whether the host is shutting down. */
+  /**
+   * Stops the node. `farewell` is the reason reported to the leader; if it is absent, systemd is asked whether the host
+   * is shutting down.
+   */
   stop(farewell?: ShutdownReason): Promise<void>;
-  /** Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator. */
+  /**
+   * Returns why the node is not fully working. Returns undefined if it is working, or if it is merely waiting for an
+   * operator to join or unlock it.
+   */
   notReadyReason(): string | undefined;
 };
 
 export function createNode(options: NodeOptions): Node {
   const core = createLifecycleCore(options);
   const { now } = core;
-  /** Set if the files have another version's format. Every operation then fails, so that they stay untouched. */
+  /**
+   * The error to report if the data files are in a format that this version does not support. While it is set, every
+   * lifecycle operation fails, so that the files stay untouched.
+   */
   let refusal: ClusterError | undefined;
   const exclusive = <T>(step: () => Promise<T>): Promise<T> =>
     core.exclusive(async () => {
@@ -70,7 +79,7 @@ export function createNode(options: NodeOptions): Node {
     log: options.log.child({ component: "nodes" }),
   });
   const addressWatch = watchAddresses(() => sessionOf(now)?.descriptionChanged());
-  // An explicit `--advertise-addr` is never changed automatically.
+  // Follow changes of the host's IP address automatically, unless the user set `--advertise-addr`.
   const addressFollower = options.advertiseAddr ? undefined : followAddress(life);
   const enter = <T>(step: () => Promise<T>): Promise<T> =>
     exclusive(async () => {
@@ -173,7 +182,10 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
   else log.warn({ node: identity.nodeId }, LOCKED);
 }
 
-/** Starts the remaining components. If that fails, the local components keep running. */
+/**
+ * Starts the manager and the session on a node whose reconciler, mesh and DNS threads already run. Those threads keep
+ * running if this fails.
+ */
 async function resumeFrom(
   life: Lifecycle,
   waiting: LockedState,
@@ -189,7 +201,7 @@ async function resumeFrom(
   }
 }
 
-/** Cleans up after a join or init that crashed before its commit point, or a leave that crashed after it. */
+/** Cleans up after a join or init that crashed before writing node.json, or a leave that crashed after deleting it. */
 async function sweep(
   { log }: Lifecycle,
   { options, dataDir, vault, lock }: NodeHost,

@@ -29,13 +29,13 @@ export type CertificateParams = { csrPem: string; nodeId: NodeId; role: NodeRole
 export type SignCertificate = (cluster: Cluster, wish: CertificateParams) => Promise<string>;
 
 export function createCertificateSigner(ports: {
-  /** Absent in the simulator, which encrypts nothing. */
+  /** Decrypts the CA key. Absent in the test simulator, which encrypts nothing. */
   vault?: Pick<Vault, "open">;
   /** Returns the client certificate for an external CA. */
   tls?: () => TlsIdentity | undefined;
   log?: Logger;
   nowMs: () => number;
-  /** @default signExternally */
+  /** Requests a certificate from an external CA. @default signExternally */
   ask?: (options: ExternalCaOptions) => Promise<string>;
 }): SignCertificate {
   const { log, nowMs, ask = signExternally } = ports;
@@ -44,7 +44,7 @@ export function createCertificateSigner(ports: {
   const waiting: (() => void)[] = [];
 
   const inTurn = async <T>(run: () => Promise<T>): Promise<T> => {
-    // The queue is bounded by the RPC server's limit on concurrent requests.
+    // `waiting` needs no size limit, because the RPC server limits the number of concurrent requests.
     if (underWay >= REQUESTS_MAX) await new Promise<void>((resolve) => waiting.push(resolve));
     else underWay++;
     try {

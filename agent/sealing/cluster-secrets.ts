@@ -1,9 +1,9 @@
 /**
  * Encrypts the secret fields of the cluster object with the data key (vault.ts): the CA keys, the join tokens and the
- * unlock key. core/ treats them as opaque. It copies fields from `caRotation` to `rootCa` and `joinTokens`, so both
- * places use the same encryption contexts.
+ * unlock key. The code in core/ treats these values as opaque. It copies them from `caRotation` to `rootCa` and
+ * `joinTokens` without re-encrypting, so those fields must use the same encryption contexts.
  *
- * Plaintext values, from an older version or the simulator, are accepted; the leader encrypts them later.
+ * Plaintext values, from an older version or the test simulator, are accepted; the leader encrypts them later.
  */
 import { signingCa } from "../../core/ca/root-rotation.ts";
 import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
@@ -29,7 +29,9 @@ function open(vault: Opener | undefined, context: string, stored: string): strin
   return Buffer.from(vault.open(context, stored.slice(PREFIX.length))).toString();
 }
 
-/** Encrypts a root's key, unless it is empty or already encrypted. @throws {ClusterError} see `Vault.seal`. */
+/**
+ * Encrypts a root CA's private key, unless it is empty or already encrypted. @throws {ClusterError} see `Vault.seal`.
+ */
 export function sealRoot<T extends Root>(vault: Sealer, root: T): T {
   if (root.keyPem === "") return root;
   return { ...root, keyPem: seal(vault, SEAL_CONTEXTS.caKey, root.keyPem) };
@@ -50,7 +52,10 @@ export function sealUnlockKey(vault: Sealer, key: string): string {
   return seal(vault, SEAL_CONTEXTS.unlockKey, key);
 }
 
-/** Returns the signing root with its key decrypted. @throws {ClusterError} see `Vault.open`. */
+/**
+ * Returns the root CA that currently signs certificates, with its key decrypted. @throws {ClusterError} see
+ * `Vault.open`.
+ */
 export function openSigningCa(vault: Opener | undefined, cluster: Cluster): Root {
   const { certificatePem, keyPem } = signingCa(cluster);
   return { certificatePem, keyPem: open(vault, SEAL_CONTEXTS.caKey, keyPem) };

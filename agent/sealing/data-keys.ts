@@ -1,10 +1,12 @@
 /**
- * Online rotation of the data key. It is started by `shoal vault rotate`, and when autolock is enabled or the unlock
- * key is rotated, because the old key may have been exposed.
+ * Online rotation of the data key, which encrypts the secrets in the cluster state. A rotation is started by `shoal
+ * vault rotate`. It is also started when autolock is enabled or the unlock key is rotated, because the old data key may
+ * have been exposed.
  *
  * 1. A manager creates a key, stores it (`isNext` in vault.ts) and records its ID in the cluster object (`nextId`).
  * 2. Every manager fetches the key, stores it, and records that on its node object.
- * 3. Once a majority of the managers, and all that are not down, have the key, the leader activates it (`sealingId`).
+ * 3. Once a majority of the managers, including all that are not down, have the key, the leader activates it
+ *    (`sealingId`).
  * 4. The leader re-encrypts existing objects in bounded batches, each conditional on the object's version.
  *
  * Every step is derived from the stored state, so any leader can continue. Old keys are kept, because the log, lagging
@@ -23,12 +25,12 @@ import { openSecret, resealMeshKeys, resealRegistryAuth, sealSecret, type Vault 
 
 /** Maximum number of objects re-encrypted per proposal. */
 const BATCH_MAX = 50;
-/** The status report stops counting here. */
+/** The rotation status counts at most this many objects that are still encrypted with an old key. */
 const STALE_MAX = 1_000;
 
 type DataKeys = NonNullable<Cluster["dataKeys"]>;
 
-/** Plans the update that records that this manager has the next key. */
+/** Returns the store actions that record, on this manager's node object, that it has fetched the new data key. */
 export function planKeyAcknowledgement(
   view: ClusterView,
   vault: Vault,
@@ -40,7 +42,9 @@ export function planKeyAcknowledgement(
   return [{ type: "update", table: "node", id: nodeId, set: { dataKeyId: nextId } }];
 }
 
-/** Plans the activation of the next key, once enough managers have it. Run by the leader. */
+/**
+ * Returns the store actions that activate the new data key, once enough managers have fetched it. Run by the leader.
+ */
 export function planActivation(view: ClusterView): StoreAction[] {
   const cluster = view.cluster();
   const nextId = cluster?.dataKeys?.nextId;
@@ -56,8 +60,8 @@ export function planActivation(view: ClusterView): StoreAction[] {
 }
 
 /**
- * Plans the re-encryption of up to `limit` objects with the current key. Run by the leader. An object that cannot be
- * decrypted is skipped and passed to `onFailure`.
+ * Returns the store actions that re-encrypt up to `limit` objects with the current key. Run by the leader. An object
+ * that cannot be decrypted is skipped, and its error is passed to `onFailure`.
  */
 export function planReseal(
   view: ClusterView,
@@ -79,7 +83,10 @@ export function planReseal(
   return actions;
 }
 
-/** Yields a planning function for each object that may contain encrypted data. */
+/**
+ * Yields one function for each object that may contain encrypted data. The function returns the action that re-encrypts
+ * the object, or undefined if none is needed.
+ */
 function* candidates(
   view: ClusterView,
   vault: Vault,
@@ -138,9 +145,11 @@ function resealedTemplate(vault: Vault, spec: TaskSpec): TaskSpec | undefined {
 }
 
 export type VaultStatus = {
-  /** The active key. Absent before the first rotation. */
+  /** The ID of the key that currently encrypts new data. Absent before the first rotation. */
   sealingKeyId?: string;
-  /** The key being distributed. `lateManagers` do not have it yet. */
+  /**
+   * The ID of the new key that a rotation is distributing. `lateManagers` lists the managers that do not have it yet.
+   */
   nextKeyId?: string;
   lateManagers: NodeId[];
   /** Number of objects encrypted with an older key, capped at 1,000. */
@@ -160,7 +169,7 @@ export function vaultStatus(view: ClusterView, vault: Vault): VaultStatus {
   };
 }
 
-/** Plans the start of a rotation to key `nextId`, replacing any rotation in progress. */
+/** Returns the store actions that start a rotation to key `nextId`, replacing any rotation in progress. */
 export function planRotation(cluster: Cluster, nextId: string): StoreAction[] {
   const dataKeys: DataKeys = { ...cluster.dataKeys, nextId };
   const { id, version } = cluster;

@@ -1,17 +1,17 @@
 /**
  * Autolock. A manager's private files (`pki/node.key`, `pki/data-keys.json`, `pki/storage-key`) are always encrypted
- * with its own lock key. `pki/lock.json` holds that key: in plaintext while autolock is off, and encrypted with the
- * cluster's unlock key while it is on. The node's identity, databases, secrets and CA key are then unreadable until
- * `docker swarm unlock`.
+ * with a per-manager key, called the lock key. `pki/lock.json` holds that key: in plaintext while autolock is off, and
+ * encrypted with the cluster's unlock key while it is on. The node's identity, databases, secrets and CA key are then
+ * unreadable until `docker swarm unlock`.
  *
  * 1. Disabling autolock or rotating the unlock key changes only lock.json, so exactly one unlock key is valid at any
  *    time.
  * 2. Enabling autolock creates a new lock key, because the old one was stored in plaintext. lock.json first gets both
  *    keys, then the files are re-encrypted, then the old key is dropped. After a crash, `settle` continues from there.
- * 3. `startLockController` follows the cluster object, and confirms each change with a linearizable read, because the
- *    local state may be replaying an old snapshot.
- * 4. Workers have no lock.json and store their files in plaintext. A worker with a lock.json is an interrupted
- *    demotion.
+ * 3. `startLockController` applies changes of the cluster's autolock setting. It confirms each change with a
+ *    linearizable read, because the local state may be replaying an old snapshot.
+ * 4. Workers have no lock.json and store their files in plaintext. A lock.json on a worker means that a demotion was
+ *    interrupted.
  *
  * raft.db and state.db are encrypted with the storage key (storage-key.ts), and the secrets in them also with the data
  * keys (vault.ts).
@@ -36,7 +36,9 @@ import { DATA_KEYS_FILE, type Vault } from "./vault.ts";
 
 const FILE = "pki/lock.json";
 const FORMAT_VERSION = 1;
-/** Maximum number of lock keys: the old and the new one during re-encryption. */
+/**
+ * Maximum number of keys in lock.json. It holds both the old and the new key while the private files are re-encrypted.
+ */
 const KEYS_MAX = 2;
 const RETRY_MS = 500;
 
@@ -58,23 +60,33 @@ export type NodeLock = {
   isLocked(): boolean;
   /** Encrypts and decrypts the private files. On a worker, which has no lock, they stay in plaintext. */
   files: FileSealer;
-  /** Creates and stores a plaintext lock key, unless one exists. */
+  /**
+   * Creates the key that encrypts the private files and stores it unencrypted in lock.json, unless such a key already
+   * exists.
+   */
   make(): void;
-  /** @throws {ClusterError} unauthenticated, with Docker's message, for a wrong key. */
+  /**
+   * Decrypts lock.json with the cluster's unlock key. @throws {ClusterError} unauthenticated, with Docker's message,
+   * for a wrong key.
+   */
   unlock(unlockKey: Uint8Array): void;
   /** Discards the keys that `unlock` decrypted. */
   close(): void;
   /**
-   * Re-encrypts the files with the newest lock key and drops older keys, creating a key first if necessary. `reseal`
-   * must rewrite all private files through `files`. Safe to repeat after a failure.
+   * Re-encrypts the private files with the newest key in lock.json and drops older keys, creating a key first if
+   * necessary. The `reseal` callback must rewrite all private files using `NodeLock.files`. Safe to repeat after a
+   * failure.
    */
   settle(reseal: () => void): void;
   /**
-   * Encrypts lock.json with this unlock key, or stores it in plaintext if the key is undefined. See `settle` for
-   * `reseal`.
+   * Encrypts lock.json with this unlock key, or stores it in plaintext if the key is undefined. The `reseal` callback
+   * must rewrite all private files using `NodeLock.files`.
    */
   follow(unlockKey: Uint8Array | undefined, reseal: () => void): void;
-  /** Whether the lock is fully switched to this unlock key. */
+  /**
+   * Returns true if lock.json already uses this unlock key and holds no old key, so that `follow` has nothing left to
+   * do.
+   */
   isAt(unlockKey: Uint8Array | undefined): boolean;
   /** Removes the lock at demotion: rewrites the files in plaintext, then deletes lock.json. */
   drop(reseal: () => void): void;
@@ -92,7 +104,8 @@ export function openLock(dataDir: string): NodeLock {
   let state = load(path);
   const nodeKey = readText(nodeKeyPath);
   if (state.type === "locked" && nodeKey !== undefined && !isSealed(nodeKey)) {
-    // This is an interrupted demotion, because a manager's key is never plaintext while lock.json is encrypted.
+    // A plaintext node key next to an encrypted lock.json can only result from an interrupted demotion, so finish it by
+    // deleting lock.json.
     rmSync(path, { force: true });
     state = { type: "none" };
   }
@@ -251,8 +264,8 @@ type StateReader = {
 };
 
 /**
- * Keeps a manager's lock in sync with the cluster's autolock setting. Checks immediately and on `wake`, and retries
- * failures.
+ * Keeps this manager's lock.json in sync with the cluster's autolock setting. Checks immediately and whenever `wake` is
+ * called, and retries after failures.
  */
 export function startLockController(options: {
   lock: NodeLock;
@@ -273,7 +286,8 @@ export function startLockController(options: {
   const isThere = (cluster: Cluster | undefined) =>
     !cluster || lock.isAt(unlockKeyOf(vault, cluster));
   const step = async () => {
-    // Skip the linearizable read if the cluster is not known yet or the lock already matches.
+    // Skip the more expensive linearizable read if the local state has no cluster object yet, or if lock.json already
+    // matches the autolock setting.
     if (isThere(manager.readLocal((view) => view.cluster()))) return;
     const cluster = await manager.read((view) => view.cluster());
     if (!cluster) return;

@@ -1,9 +1,9 @@
 /**
  * The key with which this manager encrypts raft.db and state.db (core/sqlite-seal.ts). It is stored in
- * `pki/storage-key` (0600) and encrypted with the lock key, so autolock also protects specs, configs and environment
- * variables.
+ * `pki/storage-key` (0600) and is itself encrypted with the key in lock.json (lock.ts), so autolock also protects
+ * specs, configs and environment variables.
  *
- * Each manager has its own key and never shares it. It is created before the databases and deleted with them.
+ * Each manager has its own key and never shares it. The key is created before the databases and deleted with them.
  */
 import { randomBytes } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
@@ -34,7 +34,7 @@ export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
   );
 }
 
-/** Rewrites the file, encrypted with the current lock key. */
+/** Rewrites the storage key file, encrypting it with the current key from lock.json. */
 export function resealStorageKey(dataDir: string, files: FileSealer): void {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);

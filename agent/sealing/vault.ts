@@ -40,7 +40,7 @@ export const dataKeysSchema = z
       id: z.string().min(1),
       createdAtMs: z.number(),
       key: z.string(),
-      /** Created by a rotation, and not used until the cluster object activates it. */
+      /** Set if a rotation created the key. Such a key encrypts nothing until the cluster object marks it as active. */
       isNext: z.literal(true).exactOptional(),
     }),
   )
@@ -56,7 +56,7 @@ export type Vault = {
   /** Creates and stores a key for a rotation, and returns its ID. */
   prepare(nowMs: UnixMs): string;
   has(keyId: string): boolean;
-  /** Sets the active and the next key from the cluster object. */
+  /** Records which key is active and which is about to replace it, as given in the cluster object. */
   follow(dataKeys: Cluster["dataKeys"]): void;
   /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
@@ -70,13 +70,13 @@ export type Vault = {
   forget(): void;
   /** Reloads the file after an unlock. @throws {ClusterError} internal if it is unreadable. */
   load(): void;
-  /** Rewrites the file, encrypted with the current lock key. */
+  /** Rewrites the data key file, encrypting it with the current key from lock.json. */
   save(): void;
 };
 
 /**
- * Deletes the key file of a host that is in no cluster. An interrupted leave may have left it without the lock that
- * decrypts it.
+ * Deletes the data key file on a host that is in no cluster. An interrupted leave may have left the file behind after
+ * deleting lock.json, without which it cannot be decrypted.
  */
 export function removeDataKeys(dataDir: string): void {
   rmSync(join(dataDir, DATA_KEYS_FILE), { force: true });
@@ -265,8 +265,9 @@ export function openRegistryAuth(vault: Vault, stored: string): string {
 }
 
 /**
- * Decrypts the assignments for a node. On a failure, `onFailure` is called and the secret is omitted, so that its tasks
- * wait; a task is sent without its registry credentials.
+ * Decrypts the secrets and registry credentials in a node's assignments. If a value cannot be decrypted, `onFailure` is
+ * called. Such a secret is omitted, so the tasks that use it wait, and a task with such credentials is sent without
+ * them.
  */
 export function openAssignments(
   vault: Vault,

@@ -17,7 +17,10 @@ export const versionSchema = z.object({
 
 /** The running binary, even after another file has taken its name. */
 export const RUNNING_BINARY = "/proc/self/exe";
-/** An upgrade runs the new binary under a name that ends with the first 12 digits of its SHA-256. */
+/**
+ * During an upgrade, the new binary's file name ends with the first 12 hex digits of its SHA-256. This matches that
+ * suffix.
+ */
 const TRIAL_SUFFIX = /\.[0-9a-f]{12}$/;
 const VERSION_TIMEOUT_MS = 30_000;
 /** Architectures by the e_machine field of the ELF header. Source: elf(5). */

@@ -35,20 +35,23 @@ const RESERVE_BYTES = 64 * 1024 * 1024;
 export type BinaryReport = BinaryVersion & {
   sha256: string;
   architecture: string;
-  /** How many bytes of the requested patch the host has. */
+  /** How many bytes of the upgrade patch that the request asked about have been uploaded to this host. */
   received: number;
-  /** The current or last failed trial of a new binary. `failure` is absent while the trial is running. */
+  /**
+   * The state of the current or last failed attempt to run a new binary. Its `failure` field is absent while the health
+   * check is still running.
+   */
   trial?: Trial;
 };
 
 /** A request to build a binary from an uploaded patch and activate it. */
 export type ActivateRequest = {
-  /** `id` is the SHA-256 of the patch, and `sha256` is that of the resulting binary. */
+  /** The SHA-256 of the uploaded patch. The next field, `sha256`, is the hash of the binary that the patch produces. */
   id: string;
   sha256: string;
   /** The SHA-256 of the binary that the patch applies to. Absent if the patch contains the whole binary. */
   base?: string;
-  /** The cluster's feature level. */
+  /** The cluster's feature level. A binary that supports only a lower level is rejected. */
   level: number;
 };
 
@@ -61,14 +64,20 @@ export type HostUpgrade = {
    * @throws {ClusterError} invalid-argument or failed-precondition if it is rejected; the agent then keeps running.
    */
   activate(wish: ActivateRequest): Promise<void>;
-  /** Starts the health check if this binary is on trial. `missing` returns why the agent is not healthy yet. */
+  /**
+   * Starts the health check if this process is a newly installed binary whose upgrade is not committed yet. `missing`
+   * returns why the agent is not healthy yet.
+   */
   start(missing: () => string | undefined): void;
 };
 
 export function createHostUpgrade(options: {
   dataDir: string;
   log: Logger;
-  /** Returns why this node must not restart now, if there is a reason. It is the last check before the restart. */
+  /**
+   * Returns why this node must not restart now, or undefined if it may. It is called as the last check before the
+   * restart.
+   */
   reasonToStay(): Promise<string | undefined>;
   /** Shuts the agent down gracefully, and calls `then` instead of exiting. */
   end(then: () => never): void;

@@ -1,8 +1,9 @@
 /**
  * Decides the order in which hosts are upgraded.
  *
- * Workers go first because their failure costs least: a few one at a time, then in batches if there are many. Managers
- * follow one at a time, with the leader last, so that leadership moves only once.
+ * Workers go first, because a failed worker does the least harm. The first few are upgraded one at a time, and the rest
+ * in batches if there are many. Managers follow one at a time, with the leader last, so that leadership moves only
+ * once.
  */
 
 export type Host = {
@@ -34,8 +35,9 @@ export function groupsOf<T extends Host>(hosts: readonly T[]): T[][] {
 }
 
 /**
- * Returns why manager `id` must not restart now: another manager is unreachable, and the rest would have no quorum. A
- * cluster of one or two healthy managers may proceed, and rejects writes during the restart.
+ * Returns why manager `id` must not restart now, or undefined if it may. A restart is refused if another manager is
+ * unreachable and the remaining ones would have no quorum. A cluster of one or two healthy managers may proceed,
+ * although it rejects writes during the restart.
  */
 export function quorumProblem(
   managers: readonly { id: string; name: string; isReachable: boolean }[],

@@ -16,7 +16,7 @@ import { Readable } from "node:stream";
 import { constants, createZstdCompress, createZstdDecompress } from "node:zlib";
 import { ClusterError } from "../../core/errors.ts";
 
-/** The size of the base blocks that are searched for at every offset of the new binary. */
+/** The base binary is split into blocks of this size, which are then searched for at every offset of the new binary. */
 const BLOCK_BYTES = 4_096;
 const RECORD_BYTES = 9;
 const COPY_BYTES = 1024 * 1024;

@@ -3,7 +3,8 @@ import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import { quorumProblem } from "./order.ts";
 
 /**
- * Returns why this node must not restart now, if there is a reason. @throws {ClusterError} as ApiDeps.clusterStatus.
+ * Returns why this node must not restart now, or undefined if it may.
+ * @throws {ClusterError} see `ApiDeps.clusterStatus`.
  */
 export async function restartBlocker(
   api: Pick<ApiDeps, "localNode" | "clusterStatus" | "logs">,

@@ -1,7 +1,10 @@
-/** Holds the patch (patch.ts) that is being uploaded to this host, as `<SHA-256>.patch`. A new patch evicts the old. */
+/**
+ * Stores the upgrade patch (patch.ts) that is being uploaded to this host, as `<SHA-256>.patch`. A new patch replaces
+ * the previous one.
+ */
 import { type BlobStore, createBlobStore } from "../blobs/store.ts";
 
-/** A patch that contains a whole binary has about 54 MB. */
+/** Maximum size of a patch. For comparison, a patch that contains a whole binary is about 54 MB. */
 const PATCH_BYTES_MAX = 256 * 1024 * 1024;
 
 export function createPatchStore(dir: string): BlobStore {

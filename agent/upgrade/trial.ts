@@ -1,9 +1,10 @@
 /**
- * Runs a new binary on trial. The file that the init system starts remains the old binary until the new one is healthy,
- * so any earlier failure (a crash, the watchdog, a power failure) rolls the upgrade back.
+ * Runs a new binary for a trial period before the upgrade is committed. The file that the init system starts remains
+ * the old binary until the new one is healthy, so any failure before that (a crash, a kill by the watchdog, a power
+ * failure) rolls the upgrade back.
  *
  * `trial.json` is written before the old agent executes the new binary, and removed once the new binary has replaced
- * the old file. If the old binary finds it at startup, the trial has failed.
+ * the old file. If the old binary finds `trial.json` at startup, the upgrade has failed.
  */
 import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -13,7 +14,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
 import { isSameFile, removeTrialBinaries, trialBinaryPath } from "./binary.ts";
 
-/** How long the new binary has to become healthy. Including the rollback, a failed trial takes under two minutes. */
+/** How long the new binary has to become healthy. Including the rollback, a failed upgrade takes under two minutes. */
 export const TRIAL_MS = 80_000;
 /** How long the agent must stay healthy, so that a binary that crashes just after startup is not committed. */
 const HEALTHY_MS = 10_000;
@@ -28,7 +29,7 @@ export type Trial = {
   sha256: string;
   /** When the upgrade was requested, by the host's clock. */
   atMs: UnixMs;
-  /** Why the trial failed. Absent while it is running. */
+  /** Why the new binary was rolled back. Absent while its health check is still running. */
   failure?: string;
 };
 const trialSchema = z.object({
@@ -80,14 +81,17 @@ while [ -e "$dir/trial.json" ] && ! grep -q '"failure"' "$dir/trial.json"; do
 done
 `;
 
-/** Reads `trial.json`. Returns undefined if there has been no trial or the last one succeeded. */
+/**
+ * Reads the state of the current or last failed upgrade from `trial.json`. Returns undefined if there has been no
+ * upgrade, or the last one succeeded.
+ */
 export function readTrial(dir: string): Trial | undefined {
   const text = readText(trialPath(dir));
   if (text === undefined) return undefined;
   try {
     return trialSchema.parse(JSON.parse(text));
   } catch {
-    // Treat a file in another version's format as a finished trial.
+    // Treat an unreadable file, such as one in another version's format, as if no upgrade were in progress.
     return undefined;
   }
 }
@@ -117,7 +121,8 @@ export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
     dir,
     program,
   ];
-  // An agent that the watchdog starts inherits this agent's log output.
+  // Share this process's stdout and stderr with the watchdog, so that an agent restarted by the watchdog logs to the
+  // same place.
   const stdio = ["ignore", "inherit", "inherit"] as const;
   Bun.spawn([...guard, ...args], { stdio: [...stdio], detached: true }).unref();
   if (!process.execve)
@@ -126,14 +131,15 @@ export function beginTrial({ dir, program }: TrialFiles, trial: Trial): never {
 }
 
 /**
- * Call at agent startup. Returns the trial if this process is the binary on trial; otherwise records a failed trial.
+ * Call at agent startup. If this process is a new binary whose upgrade is not committed yet, returns that upgrade's
+ * state. If it is the old binary and an upgrade was in progress, records the upgrade as failed.
  */
 export function findTrial({ dir, program }: TrialFiles): Trial | undefined {
   const trial = readTrial(dir);
   const path =
     trial && trial.failure === undefined ? trialBinaryPath(program, trial.sha256) : undefined;
   const isTried = path === process.execPath;
-  // The new binary was committed, but exited before it removed trial.json.
+  // True if the new binary has already replaced the old file, but exited before it removed trial.json.
   const isSettled = path !== undefined && isSameFile(path, program);
   removeTrialBinaries(program, [process.execPath]);
   if (isSettled) forgetTrial(dir);
@@ -193,7 +199,10 @@ function writeDiagnostic(path: string, text: string): void {
   }
 }
 
-/** Replaces the old binary atomically. This process keeps running under its trial name until the next start. */
+/**
+ * Commits the upgrade by atomically replacing the old binary with the new one. This process keeps running from its
+ * temporary file name until the next start.
+ */
 function commitTrial({ dir, program }: TrialFiles, path: string): void {
   const fresh = `${program}.new`;
   rmSync(fresh, { force: true });

@@ -48,8 +48,9 @@ export function groupOf(
 }
 
 /**
- * Cuts each path of /proc/<pid>/cgroup after the container's own cgroup. Docker-in-Docker and systemd move the first
- * process into a child cgroup, which has neither the container's limit nor the usage of its other processes.
+ * Truncates each path in /proc/<pid>/cgroup at the container's own cgroup. Docker-in-Docker and systemd move the
+ * container's first process into a child cgroup, which has neither the container's limit nor the usage of its other
+ * processes.
  */
 export function containerGroups(processGroups: string, id: string): string {
   const lines = processGroups.split("\n").map((line) => {
@@ -60,7 +61,10 @@ export function containerGroups(processGroups: string, id: string): string {
   return lines.join("\n");
 }
 
-/** Returns the container's counters, or undefined if it has exited, even if its PID has been reused. */
+/**
+ * Returns the container's resource counters. Returns undefined if the container has exited, even if another process now
+ * has its PID.
+ */
 export function containerCounters(
   hierarchies: Hierarchies,
   { id, pid }: { id: string; pid: number },
@@ -115,7 +119,7 @@ function memoryOf(
 
 function diskBytesOf(group: Group | undefined): number | undefined {
   if (!group) return undefined;
-  // Only the recursive file of cgroup v1 includes child cgroups; kernels before 4.16 lack it.
+  // On cgroup v1, prefer the `_recursive` file, which includes child cgroups. Kernels before 4.16 do not have it.
   const text = group.isUnified
     ? read(join(group.dir, "io.stat"))
     : (read(join(group.dir, "blkio.throttle.io_service_bytes_recursive")) ??
@@ -145,7 +149,10 @@ function isStackedDevice(device: string): boolean {
   }
 }
 
-/** Returns undefined for a container on the host network, whose counters are the host's. */
+/**
+ * Returns the bytes received plus sent in the process's network namespace. Returns undefined for a container on the
+ * host network, which has no counters of its own.
+ */
 function ownNetworkBytes(pid: number): number | undefined {
   try {
     if (statSync(`/proc/${pid}/ns/net`).ino === statSync("/proc/self/ns/net").ino) return undefined;

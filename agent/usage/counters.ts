@@ -3,11 +3,11 @@ export type Counters = {
   cpuSeconds: number;
   /** The memory currently in use, excluding cache that the kernel can reclaim at once. */
   memoryBytes: number;
-  /** Absent for a container without a memory limit. */
+  /** The memory limit. Absent for a container without one. */
   memoryLimitBytes?: number;
-  /** Reads plus writes. Absent if the kernel does not report them. */
+  /** Bytes read from plus written to disk. Absent if the kernel does not report them. */
   diskBytes?: number;
-  /** Received plus sent. Absent if the kernel does not report them, or the container uses the host network. */
+  /** Bytes received plus sent. Absent if the kernel does not report them, or the container uses the host network. */
   networkBytes?: number;
 };
 

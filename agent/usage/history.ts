@@ -11,13 +11,16 @@ import { read } from "./cgroups.ts";
 
 export const HISTORY_MS = 8 * 3_600_000;
 const FLUSH_MS = 600_000;
-/** The limit on tasks per sample, at which about 15 MB are written a day. */
+/** Maximum number of tasks recorded per sample. At this limit, about 15 MB are written a day. */
 const TASKS_MAX = 300;
 const FILE_NAME = /^use-(\d+)$/;
 const HOST = "host";
 
 type Numbers = Omit<UsagePoint, "atMs">;
-/** `of` maps "host" or a task ID to its values in the order of `FIELDS`. Unknown values are null. */
+/**
+ * One sample, stored as one line of a history file. `of` maps "host" or a task ID to its values in the order of
+ * `FIELDS`. Unknown values are null.
+ */
 type Line = { atMs: number; of: Record<string, (number | null)[]> };
 const FIELDS = ["cpus", "memoryBytes", "diskBytesPerS", "networkBytesPerS"] as const;
 
@@ -48,7 +51,7 @@ export function openUsageHistory(dir: string): UsageHistory {
       mkdirSync(dir, { recursive: true, mode: 0o700 });
       for (const [number, those] of lines) {
         appendFileSync(pathOf(number), `${those.join("\n")}\n`, { mode: 0o600 });
-        // Also remove files from the future, which a wrong clock leaves behind.
+        // Remove expired files, and also files dated in the future, which were written while the clock was wrong.
         removeFiles((other) => other < number - 1 || other > number + 1);
       }
     } catch (error) {
@@ -97,10 +100,13 @@ function pack(numbers: Numbers): (number | null)[] {
   });
 }
 
-/** Extracts one object's point from a stored line. A truncated line yields no point. */
+/**
+ * Extracts the data point for `id` ("host" or a task ID) from a line of a history file. A truncated line yields no
+ * point.
+ */
 function pointOf(text: string, id: string): UsagePoint[] {
   try {
-    // Only this module writes these lines.
+    // The line needs no validation, because only this module writes these files.
     const { atMs, of } = JSON.parse(text) as Line;
     const [cpus = null, memoryBytes = null, disk = null, network = null] = of[id] ?? [];
     if (cpus === null || memoryBytes === null) return [];

@@ -13,7 +13,9 @@ import { openUsageHistory } from "./history.ts";
 const PERIOD_MS = 120_000;
 /** The first sample is taken early, so that a newly installed host soon has a chart. */
 const FIRST_MS = 15_000;
-/** The shortest and longest interval between two readings that count as current usage. */
+/**
+ * Current usage is computed from two counter readings. These are the minimum and maximum time between those readings.
+ */
 const NOW_MS_MIN = 1_000;
 const NOW_MS_MAX = 20_000;
 
@@ -33,7 +35,10 @@ export type SamplerDeps = {
   sleep(ms: number): Promise<void>;
 };
 export type Sampler = {
-  /** Returns the current usage. `past` ("host" or a task ID) adds that object's history. */
+  /**
+   * Returns the current resource usage. If `past` is "host" or a task ID, the usage history of that host or task is
+   * included.
+   */
   use(past?: string): Promise<LocalUsage>;
   /** Adds one sample to the history. */
   sample(): void;
@@ -45,7 +50,7 @@ export type Sampler = {
 type Reading = {
   steadyMs: number;
   host: Counters | undefined;
-  /** Keyed by container ID. */
+  /** The counters of each task container, by container ID. */
   containers: Map<string, { taskId: string; counters: Counters }>;
 };
 
@@ -118,7 +123,10 @@ function usageBetween(
   seconds: number,
 ): ResourceUsage | undefined {
   if (!before || !after || seconds <= 0) return undefined;
-  /** Also undefined if the counter was reset, for example because an interface was recreated. */
+  /**
+   * Returns a counter's increase per second. Returns undefined if a reading is missing or the counter was reset, for
+   * example because an interface was recreated.
+   */
   const rate = (from: number | undefined, to: number | undefined) =>
     from === undefined || to === undefined || to < from ? undefined : (to - from) / seconds;
   const cpus = rate(before.cpuSeconds, after.cpuSeconds);

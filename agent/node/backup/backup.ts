@@ -44,7 +44,7 @@ const headerSchema = z.object({
   nodeId: z.string(),
   /** The backup contains exactly the changes up to this Raft index. */
   index: z.number().int().nonnegative(),
-  /** The backup was taken without a leader, so acknowledged changes may be missing. */
+  /** True if the backup was taken while there was no leader, so acknowledged changes may be missing. */
   isStale: z.boolean(),
   encryption: z
     .object({
@@ -62,7 +62,7 @@ const headerSchema = z.object({
 export type BackupHeader = z.output<typeof headerSchema>;
 export type Backup = {
   header: BackupHeader;
-  /** The output of `encodeSnapshot`. */
+  /** The cluster state, as encoded by `encodeSnapshot`. */
   snapshot: Uint8Array;
   /** The keys that decrypt the snapshot's secrets. Empty for format 1. */
   dataKeys: readonly DataKey[];

@@ -1,12 +1,14 @@
 /**
  * Turns a backup into the files of a cluster's only manager. The cluster ID, CA, services, networks, secrets and
- * workers are kept, and form the initial snapshot of a new Raft log. state.db is rebuilt from that at the first start.
+ * workers are kept, and form the initial snapshot of a new Raft log. state.db is rebuilt from that snapshot at the
+ * first start.
  *
  * 1. The log starts INDEX_GAP above the backup's index, so that object versions issued after the backup are never
- *    reused. A client that holds one gets "update out of sequence". Source: etcdutl restore --bump-revision.
+ *    reused. A client that still holds such a version gets "update out of sequence". Source: etcdutl restore
+ *    --bump-revision.
  * 2. The manager is a new node with a new ID and key. An old manager that returns is no longer a Raft member, and
  *    learns that it is a worker.
- * 3. The old managers remain as down workers, so their tasks are rescheduled.
+ * 3. The old managers remain as workers in the down state, so their tasks are rescheduled.
  *
  * Nothing takes effect until node.json is written (lifecycle/enter.ts).
  */
@@ -33,7 +35,10 @@ import type { Backup } from "./backup.ts";
 import { createCertificateSigner } from "../../sealing/certificate-signer.ts";
 import { openByKeys } from "../../sealing/vault.ts";
 
-/** Index jump of a restored log. It exceeds the number of changes that any cluster makes after its last backup. */
+/**
+ * How far above the backup's Raft index a restored log starts. It exceeds the number of changes that a cluster makes
+ * after its last backup, so object versions are never reused.
+ */
 const INDEX_GAP = 1_000_000;
 const SNAPSHOT_PIECE_BYTES = 512 * 1024;
 const FIRST_TERM = 1;
@@ -75,7 +80,8 @@ export async function restoreCluster(input: {
   rows.put("cluster", withKnownKeys(cluster, input.backup));
   const nodes = rows.nodes();
   const managers = nodes.filter((node) => node.role === "manager" || node.spec.Role === "manager");
-  // A node with this host's address was this machine. Mark it down, so that its tasks and address are released.
+  // A node in the backup with this host's address is this machine's former identity. Mark it down, so that its tasks
+  // and address are released.
   const isHere = (node: NodeObject) => node.dataPathAddr === addresses.dataPath;
   for (const node of nodes) {
     if (managers.includes(node) || isHere(node)) rows.put("node", demoted(node, index, nowMs));
@@ -111,7 +117,10 @@ export async function restoreCluster(input: {
   };
 }
 
-/** Drops references to data keys that the backup lacks, which abandons a rotation in progress. */
+/**
+ * Removes the cluster's references to data keys that are not in the backup. This cancels a key rotation that was in
+ * progress.
+ */
 function withKnownKeys({ dataKeys, ...cluster }: Cluster, backup: Backup): Cluster {
   const isKnown = (id: string | undefined) => backup.dataKeys.some((key) => key.id === id);
   if (!dataKeys) return cluster;
@@ -158,7 +167,7 @@ export function writeLogFromState(
   if (!rows.some(({ table }) => table === "cluster")) {
     throw new ClusterError("failed-precondition", "its state.db contains no cluster");
   }
-  // Skip past any versions that the lost part of the log had issued.
+  // Continue at a much higher index, so that object versions from the lost part of the log are never reused.
   const next = index + INDEX_GAP;
   const bodies = rows.map(({ table, object }) => ({ table, body: JSON.stringify(object) }));
   const snapshot = encodeSnapshot(next, bodies);

@@ -25,7 +25,10 @@ import type { Logger } from "../../host/logger.ts";
 const RENEW_CHECK_MS = 60_000;
 const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 300_000;
-/** Initial back-off during a root rotation. It is short, because the rotation waits for every node. */
+/**
+ * Initial retry delay for a renewal during a root CA rotation. It is short, because the rotation cannot finish until
+ * every node has renewed.
+ */
 const FOLLOW_RETRY_MS_MIN = 500;
 const FOLLOW_RETRY_MS_MAX = 10_000;
 /** Window over which nodes spread their renewals when the root CA changes. */
@@ -48,23 +51,26 @@ export type CertificateRenewer = {
   /** Schedules the renewal of the current certificate, replacing any earlier schedule. */
   arm(): void;
   disarm(): void;
-  /** Trusts the roots in `settings`, and renews the certificate if another root should have issued it. */
+  /**
+   * Trusts the root CAs listed in `settings`, and renews the certificate if it was not issued by the root that the
+   * cluster now signs with.
+   */
   followCa(settings: NodeSettings): void;
-  /** Returns undefined while the node has no certificate. */
+  /** Returns the certificate's expiry and renewal failures, or undefined while the node has no certificate. */
   status(): CertificateStatus | undefined;
 };
 
 export type CertificateDeps = {
-  /** Returns undefined while the node is in no cluster or is stopping. */
+  /** Returns the node's current key and certificates, or undefined while the node is in no cluster or is stopping. */
   tls: () => TlsIdentity | undefined;
   ask: (
     params: RpcMethods["renew-certificate"]["params"],
   ) => Promise<RpcMethods["renew-certificate"]["result"]>;
-  /** Saves the identity and passes it to all of its users. */
+  /** Saves the new key and certificate, and switches all of the node's components to them. */
   use(next: TlsIdentity, role: NodeRole): void;
   /**
-   * Called once the new identity is in use. The node must then reconnect, because managers track root rotation and each
-   * node's latest certificate by what it presents.
+   * Called once the new certificate is in use. The node must then reconnect, because managers learn a node's latest
+   * certificate, and so the progress of a root rotation, from its connections.
    */
   onChanged(): void;
   exclusive<T>(run: () => Promise<T>): Promise<T>;
@@ -78,7 +84,7 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
   let wantedCa: NodeSettings | undefined;
   let failure: string | undefined;
   let failureCount = 0;
-  /** Caches the parsed expiry time, because every API request asks for it. */
+  /** The expiry time of the current certificate, cached because every API request reads it. */
   let shown: { pem: string; notAfterMs: UnixMs } | undefined;
 
   const renew = async () => {
@@ -107,7 +113,7 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
     const { notBeforeMs, notAfterMs } = readCertificate(tls.certificatePem);
     const atMs = renewAtMs({ notBeforeMs, notAfterMs }, random.next());
     const nowMs = () => clusterTimeMs(ports.tls()?.clock);
-    // A certificate that is not valid yet was issued under a wrong clock, so renew it immediately.
+    // If the certificate's start date is in the future, it was issued while a clock was wrong, so renew it immediately.
     const dueInMs = () => (nowMs() < notBeforeMs - CLOCK_TOLERANCE_MS ? 0 : atMs - nowMs());
     const attempt = (failures = 0) => {
       ports.exclusive(renew).catch((error: unknown) => {
@@ -142,7 +148,10 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
     const tls = ports.tls();
     return tls !== undefined && wantedCa === settings && !hasCa(tls, settings);
   };
-  /** Applies new roots. They need no signature, because they came from the leader over an authenticated session. */
+  /**
+   * Switches to the root CAs in `settings`. They need no separate verification, because they came from the leader over
+   * an authenticated connection.
+   */
   const follow = async (settings: NodeSettings) => {
     const tls = ports.tls();
     if (!tls || !isDue(settings)) return;

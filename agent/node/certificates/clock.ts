@@ -1,12 +1,14 @@
 /**
- * Estimates the cluster's time on a host whose clock may be wrong. Certificates are validated and renewed by this time,
- * and managers run cron jobs by it. The system clock is never changed.
+ * Estimates the cluster's time on a host whose clock may be wrong. The estimate is used to validate and renew
+ * certificates and, on managers, to run cron jobs. The system clock is never changed.
  *
- * 1. It starts from the host's clock, or from the last stored time if that is later.
- * 2. A worker follows its manager, and a manager follows the majority of managers. The time never goes back before the
- *    stored time unless the cluster's CA proves it (net/rpc/ask-time.ts).
- * 3. A manager whose certificate appears expired is trusted only after such a proof.
- * 4. When the host's clock is stepped, the estimate ignores the step until the managers have been asked again.
+ * 1. The estimate starts from the host's clock, or from the last time stored on disk if that is later.
+ * 2. A worker adopts its manager's time, and a manager adopts the time of the majority of managers. The estimate never
+ *    moves back before the stored time, unless a timestamp signed by the cluster's CA confirms it
+ *    (net/rpc/ask-time.ts).
+ * 3. A manager whose certificate appears expired is trusted only after such a signed timestamp has corrected the
+ *    estimate.
+ * 4. When the host's clock jumps, the estimate ignores the jump until the managers have been asked again.
  */
 import { join } from "node:path";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -31,9 +33,9 @@ import type { Logger } from "../../host/logger.ts";
 const PROOF_PAUSE_MS_MIN = 1_000;
 const PROOF_PAUSE_MS_MAX = 60_000;
 const PROOF_TIMEOUT_MS = 10_000;
-/** Interval between checks for a step of the host's clock. */
+/** Interval between checks for a jump of the host's clock. */
 const CHECK_PERIOD_MS = 10_000;
-/** The smallest jump that counts as a step. NTP slewing stays below it between two checks. */
+/** The smallest change between two checks that counts as a jump of the clock. Gradual NTP adjustment stays below it. */
 const SET_MS_MIN = 5_000;
 const PERSIST_PERIOD_MS = 3_600_000;
 const AGREE_PAUSE_MS_MIN = 60_000;
@@ -47,29 +49,33 @@ export type NodeClock = {
   error(): ClockError | undefined;
   /** Returns the estimated cluster time. */
   nowMs(): UnixMs;
-  /** Returns the latest time confirmed by other nodes, or else the stored time. */
+  /** Returns the estimated time if another node has confirmed it, and otherwise the last time stored on disk. */
   confirmedMs(): UnixMs;
   /**
-   * Resets the estimate from the stored time or the certificate. Returns the identity with the clock offset attached.
+   * Resets the estimate, using the time stored on disk (or else the certificate's start date) as a lower bound. Returns
+   * `tls` with the offset of the host's clock attached.
    */
   begin(tls: TlsIdentity): TlsIdentity;
-  /** Like `connectRpc`, but uses the estimated time and corrects it from the manager's. */
+  /**
+   * Like `connectRpc`, but validates certificates against the estimated time. On a worker, it also corrects the
+   * estimate from the manager's time.
+   */
   connect(options: ConnectOptions): Promise<RpcConnection>;
   stop(): void;
 };
 
 export type ClockDeps = {
   dataDir: string;
-  /** Returns undefined while the node is in no cluster. */
+  /** Returns the node's key and certificates, or undefined while the node is in no cluster. */
   tls(): TlsIdentity | undefined;
   /** Returns the other managers, or undefined on a worker. */
   otherManagers(): ManagerAddress[] | undefined;
-  /** Called when the result of `error()` changes. */
+  /** Called when the known offset of the host's clock changes. */
   onChanged(): void;
-  /** Called when a worker's clock was stepped, so that it reconnects and learns a manager's time. */
+  /** Called when a worker's clock has jumped. The worker should reconnect, in order to learn a manager's time. */
   onSet(): void;
   log: Logger;
-  /** @default LOOK_MS */
+  /** Interval between checks for a jump of the host's clock. @default CHECK_PERIOD_MS */
   checkPeriodMs?: number;
 };
 
@@ -104,7 +110,10 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
     return connection;
   };
 
-  /** Adopts the time that most managers agree on. `ownAheadMs` is this manager's own vote, relative to the estimate. */
+  /**
+   * Asks the other managers for their time, and adopts the time that most managers agree on. `ownAheadMs` is this
+   * manager's own vote: how far its clock is ahead of the current estimate.
+   */
   const agree = async (others: ManagerAddress[], ownAheadMs: number) => {
     const tls = ports.tls();
     if (!tls) return;
@@ -120,7 +129,7 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
       }
     });
     const told = (await Promise.all(asked)).filter((one) => one !== undefined);
-    // Retry sooner until every manager has responded.
+    // If some managers did not respond, ask again sooner, with exponential back-off.
     agreePauseMs =
       told.length === asked.length
         ? AGREE_PAUSE_MS_MAX
@@ -143,7 +152,8 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
     log.info({ byMs: Math.round(jumpMs) }, "Detected a jump of this host's system clock");
     if (!ports.tls()) return;
     if (isAlone()) time.lowerFloor(Date.now());
-    // No other node has confirmed the time, so trust the host's clock unless it is before the stored time.
+    // If no other node has confirmed the time, or this is the only manager, trust the host's clock unless it is now
+    // earlier than the last stored time.
     if (!time.isHeard() || isAlone()) {
       if (Date.now() >= time.floorMs()) change(0);
       else change(Date.now() - time.floorMs(), true);
@@ -182,9 +192,9 @@ function createTimeEstimate(ports: ClockDeps) {
   const { log } = ports;
   const path = join(pkiPaths(ports.dataDir).dir, "last-time");
   let error: ClockError | undefined;
-  /** The real time is known to be no earlier than this. */
+  /** A lower bound: the real time is known to be no earlier than this. */
   let floorMs = 0;
-  /** Another node has confirmed the time since `begin`. */
+  /** True if another node has confirmed the time since the estimate was last reset. */
   let isHeard = false;
   let keepAtMs = 0;
 
@@ -245,7 +255,8 @@ function createTimeEstimate(ports: ClockDeps) {
       floorMs = Math.min(floorMs, timeMs);
     },
     acceptProof: (fromMs: UnixMs, untilMs: UnixMs) => {
-      // This may lower the floor, because a wrong clock may have written the stored time.
+      // The CA-signed time may be earlier than the previous lower bound, because that bound may have been stored while
+      // the clock was wrong.
       floorMs = fromMs;
       keepAtMs = 0;
       believe(untilMs);
@@ -253,14 +264,17 @@ function createTimeEstimate(ports: ClockDeps) {
   };
 }
 
-/** Returns a function that asks the cluster's CA to prove the time, with back-off and one request at a time. */
+/**
+ * Returns a function that checks the estimated time against a timestamp signed by the cluster's CA. It sends one
+ * request at a time, with back-off.
+ */
 function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) {
-  /** Consecutive requests that did not correct the time. */
+  /** Number of consecutive requests that did not change the estimated time. It determines the back-off. */
   let unprovenCount = 0;
   let proofAtMs = 0;
   let proving: Promise<boolean> | undefined;
 
-  /** Returns whether the proof changed the estimated time. */
+  /** Requests a CA-signed timestamp, and returns true if it corrected the estimated time. */
   const prove = async ({ addr, tls }: Pick<ConnectOptions, "addr" | "tls">): Promise<boolean> => {
     if (!tls || performance.now() < proofAtMs) return false;
     try {

@@ -18,7 +18,10 @@ const HOST = "127.0.0.1";
 const TIMEOUT_MS = 5_000;
 const CLUSTER_ID = "trial";
 
-/** @throws {ClusterError} invalid-argument if nodes would not trust certificates of this CA. */
+/**
+ * Checks that certificates issued by this CA can establish a TLS connection between nodes.
+ * @throws {ClusterError} invalid-argument if they cannot.
+ */
 export async function verifyRootCa(ca: CertificateAuthority): Promise<void> {
   const identity = async (role: NodeRole): Promise<TlsIdentity> => {
     const { keyPem, csrPem } = await createKeyAndCsr();

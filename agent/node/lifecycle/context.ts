@@ -1,10 +1,10 @@
 /**
- * The context shared by all lifecycle steps: the node's mutable state, the queue that serializes the steps, and the
- * host dependencies. The agent supplies real dependencies (node/host-deps.ts) and the simulator its own
- * (test/sim/cluster/host.ts).
+ * The context shared by all lifecycle steps (init, join, leave, promotion and so on): the node's mutable state, the
+ * queue that runs the steps one at a time, and the host dependencies. The agent supplies real dependencies
+ * (node/host-deps.ts), and the test simulator supplies its own (test/sim/cluster/host.ts).
  *
  * 1. Every step that starts or stops components runs inside `exclusive`.
- * 2. Writing node.json is the commit point (host/identity.ts): a step that fails before it rolls back.
+ * 2. A step takes effect when it writes node.json (host/identity.ts). A step that fails before that is rolled back.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -32,19 +32,25 @@ import type { ManagerServices, Identity, ManagerServer, Member, NodeState } from
 /** The node's mutable lifecycle state. */
 export type LifecycleState = {
   state: NodeState;
-  /** An init, join or restore is in progress. */
+  /** True while an init, join or restore is in progress. */
   isEntering: boolean;
-  /** The process is shutting down, so no new step starts. */
+  /** True once the process is shutting down. No new lifecycle step starts after that. */
   isStopping: boolean;
   /** A user-facing reason why the node cannot work: the managers reject it, or its startup is blocked. */
   trouble: string | undefined;
-  /** When this manager was last rebuilt for diverged state, by `performance.now()`. */
+  /**
+   * The `performance.now()` time at which this manager was last rebuilt because its state had diverged from the other
+   * managers.
+   */
   stateRebuiltAtMs: number;
 };
 
 export type LifecycleCore = {
   readonly now: LifecycleState;
-  /** Runs the step after all earlier steps have succeeded or failed. */
+  /**
+   * Queues a lifecycle step, such as a join or promotion. The step runs after all earlier steps have succeeded or
+   * failed.
+   */
   exclusive<T>(step: () => Promise<T>): Promise<T>;
   /** Sends a request to the cluster's managers. */
   readonly ask: AskManagers;
@@ -56,18 +62,24 @@ export type Lifecycle = LifecycleCore & { readonly deps: LifecycleDeps };
 
 export type LifecycleDeps = {
   files: NodeFiles;
-  /** The highest feature level that this binary supports, and how to read the cluster's (core/store/levels.ts). */
+  /**
+   * Feature levels (core/store/levels.ts): `max` is the highest level that this binary supports, and `of` reads the
+   * cluster's current level.
+   */
   levels: { max: number; of(view: ClusterView): number };
   readCertificate(tls: TlsIdentity): { role: NodeRole; notAfterMs: UnixMs };
   createCertificateRenewer(ports: CertificateDeps): CertificateRenewer;
   sign: SignCertificate;
-  /** Absent in the simulator, which encrypts nothing. */
+  /** Creates the controller for the keys that encrypt secrets. Absent in the test simulator, which encrypts nothing. */
   createDataKeyController?(ports: Omit<DataKeyDeps, "vault">): DataKeyController;
   createPool(options: PoolOptions): RpcPool;
   /** Connects to a manager for the node's session. */
   connect(member: Member, addr: string): Promise<RpcConnection>;
   describe(member: Member): Promise<NodeDescription>;
-  /** Passes assignments to consumers other than the local worker threads. */
+  /**
+   * Passes assignments from the leader to their consumers on the main thread. The worker threads receive them
+   * separately.
+   */
   onAssignments(message: AssignmentsMessage): void;
   startThreads(member: Member, options: ThreadsOptions): Promise<ManagerThreads>;
   /** Creates the manager's RPC handlers. */
@@ -81,21 +93,27 @@ export type LifecycleDeps = {
   listen(member: Member, options: ListenOptions): Promise<ManagerServer & { close(): unknown }>;
 };
 
-/** Operations on the node's files. Each is complete when the call returns. */
+/** Operations on the files in the node's data directory. All of them are synchronous. */
 export type NodeFiles = {
   saveIdentity(identity: Identity): void;
   saveCertificate(tls: TlsIdentity, role: NodeRole): void;
-  /** Deletes the Raft log and state left from an earlier time as manager. */
+  /** Deletes the Raft log and cluster state that remain from when this node was last a manager. */
   removeManagerState(): void;
-  /** Deletes everything that a worker must not have (demote.ts). */
+  /** Deletes all data that only a manager may hold: the Raft log, the cluster state and their keys (demote.ts). */
   removeManagerData(member: Member): void;
-  /** This and the next two methods are the steps of manager/rebuild.ts. */
+  /**
+   * Returns true if a rebuild of a corrupt Raft log has started but not finished. This and the next two methods are
+   * implemented in manager/rebuild.ts.
+   */
   isRebuildPending(): boolean;
   putLogAside(): void;
   clearForRebuild(): void;
 };
 
-/** Options for starting a manager other than by resuming its log. */
+/**
+ * Options for starting a manager in a special way: for a new cluster, with `--force-new-cluster`, or from a corrupt
+ * log.
+ */
 export type ManagerStart = Pick<ManagerOptions, "bootstrap" | "forceNewCluster" | "acceptLoss">;
 export type ThreadsOptions = ManagerStart &
   Pick<
@@ -149,7 +167,9 @@ export function createLifecycleCore({
   };
 }
 
-/** Saves the identity, then adopts it. Does nothing if the node has left the cluster meanwhile. */
+/**
+ * Writes the identity to node.json, then updates it in memory. Does nothing if the node has left the cluster meanwhile.
+ */
 export function updateIdentity(
   { now, deps: ports }: Lifecycle,
   member: Member,
@@ -161,8 +181,8 @@ export function updateIdentity(
 }
 
 /**
- * Adopts the identity immediately and saves it best effort, with retries. A full disk must not stop the node, and this
- * information can be learned again after a restart.
+ * Updates the identity in memory immediately, and writes it to node.json with retries instead of throwing. A full disk
+ * must not stop the node, so use this for information that the node can learn again after a restart.
  */
 export function updateIdentityBestEffort(
   life: Lifecycle,
@@ -191,7 +211,7 @@ export function storeManagers(life: Lifecycle, member: Member, managers: Manager
   updateIdentityBestEffort(life, member, { ...identity, managers });
 }
 
-/** Stores the Raft members as the leader last listed them. */
+/** Stores in node.json the list of Raft members that the leader last sent (`named`). */
 export function storeRaftMembers(life: Lifecycle, member: Member, named: NamedManagers): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
   updateIdentityBestEffort(life, member, { ...member.identity, named });

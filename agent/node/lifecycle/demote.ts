@@ -1,7 +1,7 @@
 /**
- * Deletes the data that a worker must not have: the Raft log, the state, their keys and the lock. This runs at demotion
- * and at every start of a worker, because a crash may have interrupted it. The lock is removed last, because it may
- * encrypt the other files.
+ * Deletes the data that a worker must not have: the Raft log, the cluster state, their encryption keys and the autolock
+ * file (lock.json). This runs at demotion and at every start of a worker, because a crash may have interrupted the
+ * demotion. lock.json is removed last, because it holds the key that encrypts the other files.
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
@@ -16,7 +16,10 @@ export function removeManagerState(dataDir: string): void {
   }
 }
 
-/** Deletes all manager data. `reseal` rewrites the node's private files once the lock is dropped. */
+/**
+ * Deletes all data that only a manager may hold. `reseal` is called to rewrite the node's remaining private files
+ * without the manager's encryption key.
+ */
 export function removeManagerData(
   dataDir: string,
   { vault, lock, reseal }: { vault: Vault; lock: NodeLock; reseal(): void },

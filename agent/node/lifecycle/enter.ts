@@ -1,8 +1,9 @@
 /**
- * The common sequence for entering a cluster; init, join and restore each supply a `Recipe`. Every step registers its
- * rollback, so a failure leaves no running component and no file.
+ * The common sequence for entering a cluster. Init, join and restore each supply their specific steps as a `Recipe`.
+ * Every step registers its rollback, so a failure leaves no running component and no file.
  *
- * After a crash before node.json is written, the next start cleans up. After a later crash, it completes the sequence.
+ * If the agent crashes before node.json is written, the next start cleans up. If it crashes later, the next start
+ * completes the sequence.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -20,7 +21,10 @@ import type { Identity, Member } from "./state.ts";
 
 export type Recipe = {
   addresses: NodeAddresses;
-  /** Obtains the certificate. The local components already run, so the node is usable as soon as others learn of it. */
+  /**
+   * Obtains the node's certificate. The reconciler, mesh and DNS threads are started before this call, so the node is
+   * usable as soon as the cluster knows about it.
+   */
   certify(): Promise<Certified> | Certified;
   /** Writes a manager's additional files, and returns extra fields for node.json. */
   prepare?(): Pick<Identity, "pendingInit">;
@@ -36,7 +40,10 @@ export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
   managers: ManagerAddress[];
 };
 
-/** Runs the sequence. @throws {ClusterError} if a step fails, after rolling everything back. */
+/**
+ * Enters a cluster by running the steps of the init, join or restore `recipe`. @throws {ClusterError} if a step fails,
+ * after rolling everything back.
+ */
 export async function enterCluster(
   life: Lifecycle,
   host: NodeHost,
@@ -76,7 +83,10 @@ export async function enterCluster(
   }
 }
 
-/** Stops the local components and removes the cluster's containers, networks and kernel state from this host. */
+/**
+ * Stops the reconciler, mesh and DNS threads, and removes the cluster's containers, networks and kernel state from this
+ * host.
+ */
 export async function wipe({ log }: Lifecycle, local: LocalComponents): Promise<void> {
   await local
     .stop(true)

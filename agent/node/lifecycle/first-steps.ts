@@ -1,6 +1,6 @@
 /**
- * The first proposals of a new or force-recreated cluster. node.json marks them as pending until they are applied, so
- * they are repeated after a crash.
+ * The first Raft proposals after `swarm init` or `--force-new-cluster`. node.json marks them as pending until they are
+ * applied, so they are repeated after a crash.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Manager } from "../../manager/manager.ts";

@@ -1,7 +1,9 @@
 /**
- * `docker swarm init --force-new-cluster`: recreates the cluster from this manager's data, with it as the only manager.
+ * `docker swarm init --force-new-cluster`: recreates the cluster from this manager's data, with this node as the only
+ * manager.
  *
- * 1. node.json first records the pending operation and the evicted managers, so that it is completed after a crash.
+ * 1. node.json first records the pending operation and the evicted managers, so that the operation is completed after a
+ *    crash.
  * 2. The operation is rejected while the other managers have a quorum, because it would split the cluster in two.
  */
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
@@ -130,8 +132,8 @@ function forcedStart({ identity }: Member) {
 }
 
 /**
- * Returns the identity with the force marked as pending. @throws {ClusterError} invalid-argument for an invalid
- * address.
+ * Returns the identity with `--force-new-cluster` recorded as pending and the `former` managers as evicted.
+ * @throws {ClusterError} invalid-argument for an invalid advertise address.
  */
 function forcedIdentity(identity: Identity, request: InitRequest, former: NodeId[]): Identity {
   const formerManagers = new Set([...(identity.formerManagers ?? []), ...former]);

@@ -18,7 +18,9 @@ import type { InitRequest, RestoreRequest, RestoreResult } from "./node-api.ts";
 import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
 import { type Member, managerOf } from "./state.ts";
 
-/** Initializes a cluster and returns the node ID. @throws {ClusterError} see `foundCluster` and `enterCluster`. */
+/**
+ * Initializes a cluster and returns the node ID. @throws {ClusterError} see `buildInitialCluster` and `enterCluster`.
+ */
 export async function initCluster(
   life: Lifecycle,
   host: NodeHost,
@@ -51,7 +53,10 @@ export async function initCluster(
   return nodeId;
 }
 
-/** @throws {ClusterError} see `decodeBackup`, `restoreCluster` and `enterCluster`. */
+/**
+ * Restores a cluster from a backup, with this node as its only manager.
+ * @throws {ClusterError} see `decodeBackup`, `restoreCluster` and `enterCluster`.
+ */
 export async function restoreFromBackup(
   life: Lifecycle,
   host: NodeHost,

@@ -23,10 +23,15 @@ import { makeUnlockKey } from "../../sealing/unlock-key.ts";
 const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
 
-/** A clock that shows a date before shoal existed has never been set. */
+/**
+ * The earliest plausible date. If the host's clock shows an earlier one, from before shoal existed, the clock has never
+ * been set.
+ */
 const OLDEST_MS = Date.UTC(2025, 0, 1);
 
-/** Node-local networks that services may name. Source: SwarmKit, label com.docker.swarm.predefined. */
+/**
+ * The predefined node-local networks that services can attach to. Source: SwarmKit, label com.docker.swarm.predefined.
+ */
 const PREDEFINED = [
   { name: "host", driver: "host" },
   { name: "bridge", driver: "bridge" },
@@ -183,7 +188,10 @@ export async function buildInitialCluster(input: {
   };
 }
 
-/** Merges the given spec over the defaults, as init does and update does not. Source: moby daemon/cluster. */
+/**
+ * Merges the requested cluster spec over the defaults. Docker does this for `swarm init`, but not for `swarm update`.
+ * Source: moby daemon/cluster.
+ */
 function mergeSpec(request: InitRequest): ClusterSpec {
   const base = defaultClusterSpec();
   const given = request.Spec ?? {};

@@ -28,7 +28,7 @@ export function joinListener(options: {
           listener ??= Bun.listen({
             hostname: listen.host,
             port: listen.port,
-            // The caller sends nothing and closes the connection itself.
+            // Send the token on each connection. The leader sends nothing and closes the connection itself.
             socket: { open: (socket) => void socket.write(word), data: () => undefined },
           });
         } catch (error) {

@@ -39,7 +39,10 @@ const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
   "not-leader",
 ]);
 
-/** @throws {ClusterError} if the join fails; unavailable if it timed out and continues in the background. */
+/**
+ * Joins a cluster (`docker swarm join`).
+ * @throws {ClusterError} if the join fails; unavailable if it timed out and continues in the background.
+ */
 export async function joinCluster(
   life: Lifecycle,
   host: NodeHost,
@@ -104,7 +107,10 @@ async function certify(
   }
 }
 
-/** Tries each remote address. Only the leader admits managers, so a redirect appends it to the list. */
+/**
+ * Requests a certificate from each remote address in turn. Only the leader admits managers, so if a follower responds
+ * with the leader's address, that address is tried too.
+ */
 async function askInTurn(
   request: JoinRequest,
   dataPathAddr: string,

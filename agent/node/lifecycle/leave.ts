@@ -14,8 +14,9 @@ import { type ManagerComponents, managerOf, type Member, otherManagers } from ".
 const TELL_TIMEOUT_MS = 5_000;
 
 /**
- * Leaves the cluster. `clusterStatus` queries the leader.
- * @throws {ClusterError} unavailable, explaining the risk, for a manager without `force`. Nothing is changed then.
+ * Leaves the cluster. `clusterStatus` fetches the Raft status from the leader.
+ * @throws {ClusterError} unavailable, with a warning about the risk, if this node is a manager and `force` is false.
+ * Nothing is changed in that case.
  */
 export async function leaveCluster(
   life: Lifecycle,
@@ -34,7 +35,8 @@ export async function leaveCluster(
   }
   // A locked node cannot authenticate, so it does not notify the managers.
   if (state.type === "member") await notifyManagers(life, state, parts, force);
-  // This is the commit point: without node.json, the next start cleans up the rest.
+  // Deleting node.json makes the leave final. If the agent crashes after this line, its next start finishes the
+  // cleanup.
   rmSync(join(host.dataDir, "node.json"), { force: true });
   if (state.type === "member") await endMembership(life, state);
   if (state.type !== "idle") await wipe(life, state.local);

@@ -37,7 +37,7 @@ export function recordBackupTime(dataDir: string, nowMs: UnixMs): void {
   try {
     writeFileSync(join(dataDir, LAST_BACKUP), String(nowMs), { mode: 0o600 });
   } catch (error) {
-    // The backup is valid without this file, and the disk space monitor reports a full disk.
+    // Ignore file system errors. The backup is valid without this file, and the disk space monitor reports a full disk.
     if (!(error instanceof Error && "code" in error)) throw error;
   }
 }

@@ -2,7 +2,8 @@
  * Starts and stops a manager's components: its threads, RPC port and background services. They stop in reverse order,
  * also after a partial start.
  *
- * Thread output is ignored until all components exist; each is then seeded from the whole state.
+ * Events from the threads are ignored until all components exist. Each component is then initialized from the full
+ * cluster state.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
@@ -108,7 +109,10 @@ export async function startManaging(
   return parts;
 }
 
-/** Creates the streams to other nodes. Requests go through the leader, which tells the node to dial back. */
+/**
+ * Creates the service that opens byte streams to other nodes. A request goes through the leader, which tells the target
+ * node to connect back to this manager.
+ */
 function streamsOver(
   { random }: Lifecycle,
   member: Member,
@@ -127,7 +131,7 @@ function streamsOver(
         request,
       );
     },
-    // A removed node counts as down, and so does every node once this manager has stopped.
+    // Treat a removed node as down. Once this manager has stopped, treat every node as down.
     isDown: (id) =>
       managerOf(member)?.manager.readLocal(
         (view) => (view.node(id)?.status.state ?? "down") === "down",
@@ -136,7 +140,7 @@ function streamsOver(
   });
 }
 
-/** Stops the manager. The node's duty changes first, so that no caller sees a half-stopped manager. */
+/** Stops the manager. The node is marked as a worker first, so that no caller sees a half-stopped manager. */
 export async function stopManaging(member: Member): Promise<void> {
   const parts = managerOf(member);
   if (!parts) return;
@@ -176,8 +180,8 @@ function threadOptions(life: Lifecycle, member: Member): ThreadsOptions {
 }
 
 /**
- * Returns the managers that a leader last listed. Before the first session, it falls back to the list from the join,
- * which is valid only until the log contains this node's own addition.
+ * Returns the list of managers that a leader last sent to this node. If none has been sent yet, falls back to the list
+ * received at join time. Raft uses that fallback only until its log contains the entry that adds this node.
  */
 function namedManagers({ identity }: Member): NamedManagers {
   const nodeIds = (): NodeId[] => otherManagers(identity).map(({ nodeId }) => nodeId);
@@ -216,7 +220,10 @@ function clusterChanged(life: Lifecycle, member: Member, parts: ManagerComponent
   member.raft.wake();
 }
 
-/** Applies a new cluster feature level, and disconnects managers that are below it. */
+/**
+ * Handles a change of the cluster's feature level, and disconnects managers whose version does not support the new
+ * level.
+ */
 function followLevel(
   { deps: ports, log }: Lifecycle,
   { pool }: Member,
@@ -238,8 +245,8 @@ function statusChanged(
   parts: ManagerComponents,
   status: RaftStatus,
 ): void {
-  // Only the leader stores its Raft configuration as the manager list. A follower's may be outdated, and dropping a
-  // newer manager could leave it unable to respond to the leader.
+  // Only the leader saves its Raft members as the stored manager list. A follower's Raft configuration may be outdated:
+  // saving it could drop the address of a newer manager, which the follower needs if that manager is the leader.
   if (status.isLeader) {
     const voters = status.members.filter((one) => !one.isLearner);
     storeManagers(
@@ -256,6 +263,6 @@ function statusChanged(
   if (!leader) return;
   if (leader.nodeId !== nodeId)
     member.session?.leaderIs({ nodeId: leader.nodeId, addr: leader.addr });
-  // Point the session at this node only once it actually serves as the leader.
+  // If this node is the leader, move its own session here only once it is ready to serve as the leader.
   else if (status.isLeader) member.session?.leaderIs({ nodeId, addr: advertiseAddr });
 }

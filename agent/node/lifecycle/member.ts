@@ -19,7 +19,10 @@ import { type Identity, managerOf, type Member, otherManagers } from "./state.ts
 /** Idle timeout of a worker's pooled connections. A worker needs only its session to stay open. */
 const IDLE_MS = 5_000;
 
-/** Switches the node to the `member` state. Only the local components run at this point. */
+/**
+ * Switches the node to the `member` state. Only the reconciler, mesh and DNS threads run at this point; the manager and
+ * the session are started later.
+ */
 export function becomeMember(
   life: Lifecycle,
   given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
@@ -64,7 +67,7 @@ export function becomeMember(
   return member;
 }
 
-/** Stops the session, the manager and the connection pool. The local components keep running. */
+/** Stops the session, the manager and the connection pool. The reconciler, mesh and DNS threads keep running. */
 export async function endMembership({ now }: Lifecycle, member: Member): Promise<void> {
   now.state = { type: "idle", identity: member.identity };
   member.certificates.disarm();
@@ -73,7 +76,10 @@ export async function endMembership({ now }: Lifecycle, member: Member): Promise
   member.pool.close();
 }
 
-/** Opens the session and schedules certificate renewal. This is the last step of every start. */
+/**
+ * Opens the node's session with the leader and schedules certificate renewal. This is the last step whenever the node
+ * starts or enters a cluster.
+ */
 export function startMemberSession(life: Lifecycle, member: Member): Session {
   const { deps: ports, random } = life;
   const session = startSession({
@@ -107,7 +113,7 @@ export function startMemberSession(life: Lifecycle, member: Member): Session {
 function useCertificate(life: Lifecycle, member: Member, next: TlsIdentity, role: NodeRole): void {
   life.deps.files.saveCertificate(next, role);
   useTls(member, withClock(next, member.tls.clock));
-  // Connections keep the role of the certificate they were opened with.
+  // Close pooled connections, because each keeps the role from the certificate that it was opened with.
   member.pool.reset();
 }
 
@@ -118,7 +124,7 @@ function useTls(member: Member, tls: TlsIdentity): void {
   parts?.manager.setTls(tls);
 }
 
-/** Applies a changed clock offset to TLS and the local components. */
+/** Passes a changed offset of the host's clock to TLS certificate validation and to the local worker threads. */
 export function useClock({ state }: LifecycleState, clock: ClockError | undefined): void {
   if (state.type !== "member") return;
   useTls(state, withClock(state.tls, clock));
@@ -126,7 +132,8 @@ export function useClock({ state }: LifecycleState, clock: ClockError | undefine
 }
 
 /**
- * Returns the managers to connect to. A manager uses its own current address, which the stored list may not have yet.
+ * Returns the managers to connect to. If this node is a manager, it is listed with its current address, because the
+ * stored list may still have an old one.
  */
 function knownManagers(member: Member): ManagerAddress[] {
   const { identity } = member;
@@ -168,8 +175,8 @@ function sessionChanged(
     markAddressReported(life, member);
     member.local.reportAll();
   } else if (isRejected) {
-    // The managers are reachable and reject this node. Its containers keep running, but it does not enter disconnected
-    // mode.
+    // The managers are reachable but reject this node. Report the reason and keep the containers running, but do not
+    // switch to the offline mode that is used when no manager is reachable.
     now.trouble = reason;
   } else member.local.managersLost();
 }

@@ -38,15 +38,17 @@ export type LocalNode = {
   nodeAddr?: string;
   isManager: boolean;
   managers: { nodeId: string; addr: string }[];
-  /** On managers: how long there has been no leader. Absent if there is one, or the gap is still short. */
+  /**
+   * On managers: how long there has been no leader. Absent if there is a leader, or if it was lost only moments ago.
+   */
   leaderLostMs?: number;
   /** On managers: free space in the data directory. */
   disk?: { state: "ok" | "low" | "critical"; freeBytes: number };
-  /** Absent while the node has no certificate. */
+  /** The expiry and renewal status of the node's certificate. Absent while the node has no certificate. */
   certificate?: CertificateStatus;
   /** How far this host's clock is ahead of the cluster's time. Absent if it is correct. */
   clockAheadMs?: number;
-  /** Present while the API is served over TLS. */
+  /** The expiry of the API's TLS certificate. Present only while the API is served over TLS. */
   apiCertificate?: ApiCertificateExpiry;
 };
 
@@ -97,8 +99,8 @@ export type ApiDeps = {
   version: string;
   localNode(): LocalNode;
   /**
-   * Runs `read` on a linearizable view. Without a leader it uses the local state, if the request allows stale reads
-   * (manager/stale.ts).
+   * Runs `read` on up-to-date cluster state (a linearizable read). While there is no leader, it uses the local state
+   * instead if the current request allows stale reads (manager/stale.ts).
    * @throws {ClusterError} unavailable, with Docker's messages, if this node is not a manager or there is no leader.
    */
   read<T>(read: (view: ClusterView) => T): Promise<T>;
@@ -108,11 +110,11 @@ export type ApiDeps = {
    * @throws {ClusterError} the store's rejection; no-quorum or deadline, after which the outcome is unknown.
    */
   propose(actions: StoreAction[], by?: string): Promise<{ index: RaftIndex }>;
-  /** Returns the leader's Raft status, for the nodes' ManagerStatus. */
+  /** Returns the leader's Raft status, from which the API builds each node's `ManagerStatus` field. */
   clusterStatus(): Promise<RaftStatus>;
   /** Returns each manager's own status report. @throws {ClusterError} unavailable on a worker. */
   managers(): Promise<ManagerReport[]>;
-  /** Resolves with the node id. */
+  /** Initializes a cluster (`docker swarm init`), and resolves with this node's ID. */
   init(request: InitRequest): Promise<string>;
   join(request: JoinRequest): Promise<void>;
   leave(options: { force: boolean }): Promise<void>;
@@ -132,13 +134,17 @@ export type ApiDeps = {
    */
   findNetwork(ref: string): Promise<Network | undefined>;
   /**
-   * Whether the reconciler knows of the attachment, and so keeps its network in the engine.
+   * Returns true once the reconciler has received this network attachment of a standalone container. From then on it
+   * will not remove the attachment's network from the engine as unused.
    * @throws {ClusterError} deadline
    */
   keepsNetworkOf(id: string): Promise<boolean>;
-  /** Reports whether a container was created with the attachment `id`. */
+  /**
+   * Call after trying to create a container with the network attachment `id`. If `isMade` is false, the attachment's
+   * address is released.
+   */
   attached(id: string, isMade: boolean): void;
-  /** Updates the DNS thread after a plain container was created, connected or disconnected. Never rejects. */
+  /** Updates the DNS thread after a standalone container was created, connected or disconnected. Never rejects. */
   refreshContainerDns(isAttached: boolean): Promise<void>;
   /** The resolv.conf files of standalone containers. A file is deleted once no container mounts it. */
   resolvConfs: Pick<ResolvConfs, "write" | "isOwn">;
@@ -157,11 +163,12 @@ export type ApiDeps = {
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
-  /** Returns the open connections to published ports, per ingress node. @throws {ClusterError} unavailable, deadline */
+  /** Returns each node's open connections to published ports. @throws {ClusterError} unavailable, deadline */
   connections(): Promise<NodeConnections[]>;
   /**
-   * Returns the resource usage of all nodes and their tasks, or of one node with the history of its host or of a task.
-   * @throws {ClusterError} unavailable, deadline; failed-precondition if the leader is too old.
+   * Returns the resource usage of all nodes and their tasks. The request can instead select one node, and add the usage
+   * history of that host or of one of its tasks.
+   * @throws {ClusterError} unavailable, deadline; failed-precondition if the leader's version is too old.
    */
   use(wish: RpcMethods["use"]["params"]): Promise<NodeUsage[]>;
   /** Returns an unencrypted backup file. @throws {ClusterError} see `read`. */
@@ -172,13 +179,14 @@ export type ApiDeps = {
    */
   restore(request: RestoreRequest): Promise<RestoreResult>;
   /**
-   * Opens a byte stream to another node, which serves API calls for its task containers (agent/streams).
-   * @throws {ClusterError} unavailable, deadline, busy; failed-precondition if that node is too old.
+   * Opens a byte stream to another node, over which that node serves Docker API calls for its task containers
+   * (agent/streams).
+   * @throws {ClusterError} unavailable, deadline, busy; failed-precondition if that node's version is too old.
    */
   openLine(nodeId: string): Promise<Socket>;
   /**
-   * Subscribes to applied changes, and returns a function that unsubscribes. A call without changes means that the
-   * whole state was replaced.
+   * Subscribes to changes of the cluster state, and returns a function that unsubscribes. The handler is called without
+   * an argument when the whole state has been replaced.
    */
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
   /** Appends to this manager's event log. Does nothing on a worker. */
@@ -188,20 +196,20 @@ export type ApiDeps = {
   /** Dependencies for collecting service logs (agent/logs). */
   logs: LogDeps;
   /**
-   * Starts a rotation of the data key (agent/sealing/data-keys.ts).
+   * Starts a rotation of the key that encrypts secrets (agent/sealing/data-keys.ts).
    * @throws {ClusterError} see `propose`.
    */
   rotateDataKey(): Promise<void>;
   /**
    * Tests external CAs by requesting a certificate for this manager and discarding it.
-   * @throws {ClusterError} unavailable if none of them signs with that root.
+   * @throws {ClusterError} unavailable if none of the `urls` returns a certificate signed by `rootPem`.
    */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
   /** Parses Compose files in a separate thread. @throws {ClusterError} see local/compose-thread.ts. */
   readCompose(input: ComposeInput): Promise<ComposeResult>;
   /** Encrypts secrets before they are stored (agent/sealing/vault.ts). It has no keys on a worker. */
   vault: Vault;
-  /** Empty on a worker. */
+  /** The source of cluster events for `docker events`. It has no events on a worker. */
   clusterEvents: ClusterEvents;
   specVersions: SpecVersions;
   /** Returns the metrics in Prometheus text format. Works without a quorum (agent/node/metrics.ts). */

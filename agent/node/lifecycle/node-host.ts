@@ -1,6 +1,6 @@
 /**
- * The node's services that live as long as the agent, whether or not it is in a cluster: the lock, the vault, engine
- * clients and the API's caches.
+ * The node's services that live as long as the agent, whether or not it is in a cluster: the autolock state, the keys
+ * that encrypt secrets, Docker Engine clients and the API's caches.
  */
 import { existsSync } from "node:fs";
 import type { Socket } from "node:net";
@@ -46,7 +46,9 @@ export type NodeOptions = {
   engineSocket: string;
   /** Path of the agent's Docker API socket. */
   apiSocket: string;
-  /** @default "auto", the best backend that the kernel supports */
+  /**
+   * The kernel backend for load balancing and packet filtering. @default "auto", the best one that the kernel supports
+   */
   meshBackend?: "auto" | BackendName;
   version: string;
   /** The new address to advertise, if it has changed since init or join. */
@@ -56,7 +58,8 @@ export type NodeOptions = {
   /** Returns the API certificate's expiry while the API is served over TLS. */
   apiCertificate?(): ApiCertificateExpiry | undefined;
   /**
-   * Serves a manager's calls to this node's containers (agent/api/remote/serve-stream.ts). If absent, they are refused.
+   * Serves a stream over which a manager makes Docker API calls to this node's containers
+   * (agent/api/remote/serve-stream.ts). If absent, such streams are refused.
    */
   serveLine?(line: Socket): void;
   log: Logger;
@@ -70,7 +73,7 @@ export type NodeHost = {
   readonly dataDir: string;
   readonly lock: NodeLock;
   readonly vault: Vault;
-  /** Rewrites the private files, encrypted with the current lock key. */
+  /** Rewrites the node's private key files, encrypting them with the current key from lock.json (sealing/lock.ts). */
   reseal(tls: TlsIdentity): void;
   readonly attachments: Attachments;
   readonly attachmentNames: AttachmentNamesReport;
@@ -84,14 +87,14 @@ export type NodeHost = {
   readonly clock: NodeClock;
   readonly clusterEvents: ClusterEventsSink;
   readonly specVersions: SpecVersionsSink;
-  /** Log streams that are waiting for new tasks. */
+  /** Callbacks of service log streams that are waiting for new tasks. */
   readonly taskListeners: Set<() => void>;
   /**
-   * Subscribers to state changes (routes/cluster-copy.ts). They are called without changes when the whole state was
-   * replaced.
+   * Subscribers to changes of the cluster state (routes/cluster-copy.ts). They are called without an argument when the
+   * whole state has been replaced.
    */
   readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
-  /** Starts the local components. @throws {ClusterError} see `startLocalComponents`. */
+  /** Starts the reconciler, mesh and DNS threads. @throws {ClusterError} see `startLocalComponents`. */
   startLocal(): Promise<LocalComponents>;
 };
 
@@ -193,7 +196,7 @@ export function localComponentsOf({ state }: LifecycleState): LocalComponents | 
   return state.type === "member" || state.type === "locked" ? state.local : undefined;
 }
 
-/** Loads the network doctor on first use, because most hosts never need it. */
+/** Creates the network diagnostics (`doctor`). Their code is loaded on first use, because most hosts never need it. */
 function createDoctor(options: NodeOptions, now: LifecycleState): NodeDoctor {
   let loaded: Promise<NodeDoctor> | undefined;
   return {

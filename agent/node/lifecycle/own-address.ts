@@ -1,6 +1,7 @@
 /**
- * Handles a change of the node's address after it joined. A manager needs the new address from `--advertise-addr`,
- * because other nodes dial it. A worker only dials out, and follows the network device that had the old address.
+ * Handles a change of the node's address after it has joined. A manager must be given its new address with
+ * `--advertise-addr`, because other nodes dial it. A worker only dials out, so it automatically adopts the new address
+ * of the network interface that had the old one.
  */
 import {
   chooseAddresses,
@@ -14,12 +15,16 @@ import {
 import { type Lifecycle, updateIdentityBestEffort } from "./context.ts";
 import type { Identity, Member } from "./state.ts";
 
-/** Interval at which a worker checks its address. This bounds how long its peers use the old one. */
+/**
+ * Interval at which a worker checks whether its address has changed. This bounds how long other nodes keep using the
+ * old address.
+ */
 const POLL_PERIOD_MS = 1_000;
 
 /**
- * Returns the identity with a new advertised address, keeping the port unless one is given. If the address belongs to a
- * NAT, the listen and data path addresses stay unchanged.
+ * Returns the identity with a new advertised address, keeping the port unless a new one is given. If the host still has
+ * its old address and not the new one (as with a NAT's public address), the listen and data path addresses stay
+ * unchanged.
  */
 export function withAddress(
   identity: Identity,
@@ -41,12 +46,12 @@ export function withAddress(
   if (own.includes(was.host) && !own.includes(advertise.host)) {
     return { ...identity, advertiseAddr: addr, managers };
   }
-  // Forget the device, so that it is detected again.
+  // Drop the stored network interface name, so that it is detected again for the new address.
   const { dataPathDevice: _, ...rest } = identity;
   return {
     ...rest,
     advertiseAddr: addr,
-    // A listen address that was the old advertised address changes with it.
+    // If the node was listening on the old advertised address, listen on the new one.
     listenAddr: listen.host === was.host ? addr : identity.listenAddr,
     dataPathAddr: identity.dataPathAddr === was.host ? advertise.host : identity.dataPathAddr,
     managers,
@@ -54,8 +59,8 @@ export function withAddress(
 }
 
 /**
- * Returns the identity updated for the host's current addresses, or the same object if nothing changed. An address that
- * was never on the host, such as a NAT's, is kept.
+ * Returns the identity with its addresses updated to those that the host has now, or the same object if nothing
+ * changed. An address that never belonged to a local interface, such as a NAT's public address, is kept.
  */
 export function withCurrentAddress(identity: Identity, interfaces: Interfaces): Identity {
   const { dataPathAddr: was, dataPathDevice: device } = identity;
@@ -64,7 +69,8 @@ export function withCurrentAddress(identity: Identity, interfaces: Interfaces): 
     return found === undefined ? identity : { ...identity, dataPathDevice: found };
   }
   const all = Object.values(interfaces).flat();
-  // If the device has no address, switch only when there is a single alternative; the device may be about to get one.
+  // If the interface has no address, it may be about to get one. Switch to another interface's address only if the host
+  // has exactly one.
   const candidates = interfaces[device] ?? (all.length === 1 || all.includes(was) ? all : []);
   const now = candidates.includes(was) ? was : candidates[0];
   if (now === undefined || now === was) return identity;
@@ -81,7 +87,7 @@ export function withCurrentAddress(identity: Identity, interfaces: Interfaces): 
   };
 }
 
-/** Polls a worker's address, and reports a change to the mesh, the peers and the managers. */
+/** Polls a worker's IP address, and reports a change to the local mesh thread, to other nodes and to the managers. */
 export function followAddress(
   life: Lifecycle,
   read: () => Interfaces = localInterfaces,
@@ -89,8 +95,8 @@ export function followAddress(
 ) {
   let told: { member: Member; dataPathAddr: string } | undefined;
   /**
-   * The address at the previous poll. A change must be seen twice, because a restarting network briefly loses its
-   * address.
+   * The address found at the previous poll. A new address is accepted only after two polls in a row, because an
+   * interface briefly loses its address while the network restarts.
    */
   let seen: string | undefined;
   const look = () => {
@@ -108,7 +114,8 @@ export function followAddress(
     if (dataPathAddr !== was.dataPathAddr) {
       life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host's address has changed");
     }
-    // Report the move once per run, because after a restart the mesh may still have the old address.
+    // Report a changed address once in each agent process. It is reported again after a restart, because the mesh
+    // thread may still have the old address.
     if (!hasMoved || (told?.member === state && told.dataPathAddr === dataPathAddr)) return;
     told = { member: state, dataPathAddr };
     state.local.moved({ nodeId: identity.nodeId, dataPathAddr });
@@ -119,8 +126,8 @@ export function followAddress(
 }
 
 /**
- * Clears `hasMoved` once a session is open. The managers then know the address, because a later change would have ended
- * the session.
+ * Clears the `hasMoved` flag, which means that the managers do not know this node's new address yet. Call once a
+ * session is open: the session has reported the current address, because any later change would have ended it.
  */
 export function markAddressReported(life: Lifecycle, member: Member): void {
   const { hasMoved, ...rest } = member.identity;

@@ -12,7 +12,10 @@ import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
 const RETRY_MS = 500;
-/** Minimum time between rebuilds for diverged state. A manager that diverges again sooner would do so every time. */
+/**
+ * Minimum time between two rebuilds caused by diverged state. If a manager diverges again sooner, rebuilding evidently
+ * does not help.
+ */
 const STATE_REBUILD_PAUSE_MS = 3_600_000;
 
 /** Starts the manager. Returns undefined if its log is corrupt and it must be rebuilt from the others. */
@@ -58,7 +61,7 @@ async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Membe
       await life.ask("raft-leave", {}, RAFT_JOIN_TIMEOUT_MS, others());
       await life.exclusive(async () => {
         if (!isDue()) return;
-        // The files are already cleared if the previous attempt failed to start the manager.
+        // Clear the old files unless an earlier attempt has already done so and then failed to start the manager.
         if (life.deps.files.isRebuildPending()) life.deps.files.clearForRebuild();
         await startManaging(life, member, {});
         stayInRaft(life, member);

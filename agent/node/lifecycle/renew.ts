@@ -12,7 +12,10 @@ import { managerOf, type ManagerComponents, type Member, otherManagers } from ".
 
 /** Timeout per manager, which may have to try several addresses of an external CA. */
 const RENEW_TIMEOUT_MS = 15_000;
-/** Timeout per manager for a manager with an expired certificate. It is short, because all of them may have expired. */
+/**
+ * Timeout for asking each other manager when this manager's own certificate has expired. It is short, because their
+ * certificates may have expired too, in which case none of them can respond.
+ */
 const EXPIRED_ASK_MS = 3_000;
 /** Maximum number of managers' errors quoted in the final error. */
 const REASONS_MAX = 3;
@@ -20,8 +23,8 @@ const REASONS_MAX = 3;
 type Renewal = RpcMethods["renew-certificate"];
 
 /**
- * Tries each manager once; the caller retries.
- * @throws {ClusterError} a manager's forbidden error; otherwise unavailable, quoting the failures.
+ * Asks each manager once for a new certificate. The caller is responsible for retrying.
+ * @throws {ClusterError} forbidden if a manager refuses; otherwise unavailable, quoting the failures.
  */
 export async function askForCertificate(
   life: Lifecycle,
@@ -49,8 +52,8 @@ export async function askForCertificate(
 }
 
 /**
- * Signs this manager's own certificate with the CA key, using the role in its local state. With an expired certificate
- * it cannot connect to any manager, including itself.
+ * Signs this manager's own certificate with the CA key, using the role in its local state. This is needed when its
+ * certificate has expired, because it then cannot connect to any manager, including itself.
  */
 async function signOwnCertificate(
   life: Lifecycle,

@@ -16,14 +16,17 @@ import { type Identity, managerOf, type Member, otherManagers } from "./state.ts
 /** How long a stopping leader waits for the leadership transfer. */
 const HANDOVER_TIMEOUT_MS = 2_000;
 
-/** Starts the components that node.json and the certificate call for. @throws {ClusterError} if one fails to start. */
+/**
+ * Starts a node that is already a cluster member, including its manager if the certificate has the manager role.
+ * @throws {ClusterError} if a component fails to start.
+ */
 export async function resumeMember(
   life: Lifecycle,
   given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Promise<Member> {
   const member = becomeMember(life, given);
   if (life.deps.readCertificate(given.tls).role === "manager") await resumeManager(life, member);
-  // Finish a demotion that a crash may have interrupted.
+  // On a worker, delete leftover manager data, in case a crash interrupted a demotion.
   else life.deps.files.removeManagerData(member);
   startMemberSession(life, member);
   const { nodeId, clusterId } = given.identity;

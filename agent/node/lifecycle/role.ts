@@ -36,7 +36,8 @@ async function takeRole(life: Lifecycle, member: Member, role: NodeRole): Promis
   const { now, deps: ports } = life;
   if (now.state !== member || now.isStopping) return;
   const { role: certifiedRole } = ports.readCertificate(member.tls);
-  // The certificate may have another role if it changed again; the next settings update handles that.
+  // Get a certificate with the new role first. If it is issued with a different role, the role has changed again, and
+  // the next update from the leader handles that.
   if (role !== certifiedRole && (await member.certificates.renew()) !== role) return;
   if (role === "manager" && member.duty.type === "worker") await promote(life, member);
   if (role === "worker" && member.duty.type !== "worker") await demote(life, member);
@@ -52,7 +53,7 @@ async function promote(life: Lifecycle, member: Member): Promise<void> {
 async function demote(life: Lifecycle, member: Member): Promise<void> {
   life.log.info("Demoted to worker");
   await stopManaging(member);
-  // Reset the duty explicitly, because it may have been `rebuilding`.
+  // Mark the node as a worker explicitly, because `stopManaging` does not do so if the manager was being rebuilt.
   member.duty = { type: "worker" };
   life.deps.files.removeManagerData(member);
 }

@@ -1,6 +1,7 @@
 /**
- * The node's lifecycle states as types. A `Member` always has a certificate, connections and local components, and
- * `ManagerComponents` always holds a running manager. Only lifecycle steps (context.ts) change the state.
+ * The node's lifecycle states as types. A `Member` always has a certificate, a connection pool and running reconciler,
+ * mesh and DNS threads, and `ManagerComponents` always holds a running manager. Only lifecycle steps (context.ts)
+ * change the state.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
@@ -34,29 +35,35 @@ export type NodeState =
   | Member;
 
 /**
- * Only the local components run. The rest waits for the unlock key, or for a version that can read the node's files.
+ * The state of a node that waits for the unlock key, or for a shoal version that can read its files. Only the
+ * reconciler, mesh and DNS threads run.
  */
 export type LockedState = { type: "locked"; identity: Identity; local: LocalComponents };
 
 /** An active cluster member. The object is obsolete once `LifecycleState.state` no longer refers to it. */
 export type Member = {
   readonly type: "member";
-  /** Change this only through `updateIdentity` and `updateIdentityBestEffort`, which persist it. */
+  /**
+   * The content of node.json. Change it only through `updateIdentity` and `updateIdentityBestEffort`, which persist it.
+   */
   identity: Identity;
   tls: TlsIdentity;
   readonly local: LocalComponents;
   readonly pool: RpcPool;
   readonly certificates: CertificateRenewer;
   readonly raft: RaftMember;
-  /** Undefined until startup has finished. */
+  /** The node's session with the leader. Undefined until startup has finished. */
   session: Session | undefined;
-  /** The role that the managers last assigned. It may change while an earlier change is in progress. */
+  /**
+   * The role that the managers last assigned to this node. It may change again while an earlier promotion or demotion
+   * is still in progress.
+   */
   wantedRole: NodeRole | undefined;
   duty: Duty;
 };
 
 export type Duty =
-  /** No manager runs, although the certificate may already have the manager role. */
+  /** The node runs no manager. During a promotion, its certificate may already have the manager role. */
   | { type: "worker" }
   /**
    * The Raft log was corrupt, and the node waits to be removed from Raft so that it can rejoin (manager/rebuild.ts).
@@ -75,7 +82,10 @@ export type ManagerComponents = {
   readonly services: ManagerServices;
   /** Byte streams to other nodes. */
   readonly streams: Streams;
-  /** The cluster's feature level in the locally applied state. */
+  /**
+   * The cluster's feature level, which determines the features that all managers support, according to this manager's
+   * local state.
+   */
   level: number;
   /** Stops all components. Call it only once. */
   stop(): Promise<void>;
@@ -93,7 +103,7 @@ export type ManagerServices = {
   /** Additional RPC methods that other managers may call. */
   handlers: RpcHandlers;
   logs: LogRelay;
-  /** Reloads from the whole state, at startup and after a snapshot is installed. */
+  /** Reloads the services from the full cluster state, at startup and after a Raft snapshot is installed. */
   seed(): void;
   take(output: StateOutput): void;
   /** Call when the cluster object may have changed. */
@@ -101,7 +111,9 @@ export type ManagerServices = {
   statusChanged(status: RaftStatus): void;
   /** The event log. Absent in the simulator. */
   eventLog?: Pick<EventLog, "read" | "write">;
-  /** The handlers that `callLeader` uses when this manager is the leader. Absent in the simulator. */
+  /**
+   * The RPC handlers that this manager's own API calls directly when it is the leader. Absent in the test simulator.
+   */
   methods?: ManagerMethods;
   stop(): void | Promise<void>;
 };

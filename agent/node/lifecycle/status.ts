@@ -1,4 +1,4 @@
-/** Derives the node's status for `docker info`, `/shoal/v1/status` and the metrics. Pure. */
+/** Derives the node's status for `docker info`, `/shoal/v1/status` and the metrics. Has no side effects. */
 import type { UnixMs } from "../../../core/ids.ts";
 import { LOCKED } from "../../sealing/lock.ts";
 import type { CertificateStatus } from "../certificates/certificate.ts";
@@ -10,11 +10,11 @@ import { identityOf, managerOf, type ManagerComponents } from "./state.ts";
 
 export type StatusFacts = {
   now: LifecycleState;
-  /** The manager is waiting for the unlock key. */
+  /** True while the manager is waiting for the unlock key. */
   isLocked: boolean;
   /** Why automatic bootstrap is waiting. */
   waitsFor: string | undefined;
-  /** Set while the API is served over TLS. */
+  /** The expiry of the API's TLS certificate. Set only while the API is served over TLS. */
   apiCertificate: ApiCertificateExpiry | undefined;
   /** The offset of the host's clock, if it is wrong. */
   clock?: ClockError | undefined;
@@ -72,7 +72,7 @@ function nonFatalProblem(
   }
   const space = parts?.disk.space();
   const lost = parts?.manager.leaderLost();
-  // With a full disk the manager has paused Raft itself, so report the disk rather than the missing leader.
+  // A manager with a full disk pauses Raft and so loses the leader. In that case report the disk, which is the cause.
   if (lost && space?.state !== "critical") return lost.error.message;
   const isShort = space !== undefined && space.state !== "ok";
   if (isShort) return `This manager rejects changes: ${space.text}`;
@@ -80,8 +80,8 @@ function nonFatalProblem(
 }
 
 /**
- * Returns why the node is not fully working. Returns undefined if it is, or if it waits for an operator to join or
- * unlock it.
+ * Returns why the node is not fully working. Returns undefined if it is working, or if it is merely waiting for an
+ * operator to join or unlock it.
  */
 export function notReadyReason({ state }: LifecycleState, shown: LocalNode): string | undefined {
   if (state.type === "out" || state.type === "locked") return undefined;

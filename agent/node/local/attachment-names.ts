@@ -1,10 +1,10 @@
 /**
  * Reports the DNS names of this node's standalone containers on overlay networks to the leader.
  *
- * An attachment is created before its container, so it lacks the container's ID and generated name; the container may
- * also be renamed or stopped later. Each pass compares the engine's containers with the endpoints that the managers
- * sent, and reports the differences. Engine events only trigger a pass, so the next pass repairs a missed event or
- * report.
+ * A container's network attachment is created before the container, so it lacks the container's ID and generated name;
+ * the container may also be renamed or stopped later. Each sync compares the engine's containers with the endpoints
+ * that the managers sent, and reports the differences. Engine events only trigger a sync, so the next sync makes up for
+ * a missed event or a lost report.
  */
 import { isDeepStrictEqual } from "node:util";
 import { z } from "zod";
@@ -17,12 +17,12 @@ import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";
 
-/** Interval at which the event stream is reopened, which also triggers a pass. */
+/** Interval at which the engine's event stream is reopened. Each reopening also rechecks all container names. */
 const RESYNC_MS = 30_000;
 const REOPEN_DELAY_MS = 1_000;
-/** Events within this window share one pass. */
+/** Engine events within this window trigger only one check of the container names. */
 const DEBOUNCE_MS = 50;
-/** DNS cannot carry a longer name, and the leader would refuse the whole report. */
+/** Maximum length of a DNS name. The leader would reject the whole report if it contained a longer one. */
 const NAME_LENGTH_MAX = 253;
 const EVENTS = encodeURIComponent(JSON.stringify({ event: ["start", "die", "rename", "connect"] }));
 
@@ -53,10 +53,13 @@ type Options = {
   log: Logger;
 };
 
-/** Starts the reporter. It does not call the engine while this node has no attachments. */
+/**
+ * Starts reporting the names of standalone containers to the leader. The engine is not queried while this node has no
+ * such container on an overlay network.
+ */
 export function startAttachmentNames(options: Options): AttachmentNamesReport {
   const { engine, log } = options;
-  /** This node's attachments on overlay networks, by assignment key. */
+  /** The overlay network endpoints of this node's standalone containers, by their key in the node's assignments. */
   const held = new Map<string, EndpointEntry>();
   let isStopped = false;
   let isWatching = false;
@@ -79,8 +82,9 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
     isSyncing = false;
   };
   /**
-   * Filters out the events of tasks, which are the majority. `connect` events have no labels, so they count only while
-   * names are missing.
+   * Returns true if an engine event may affect a standalone container's names. Events of task containers, which are the
+   * majority, are recognized by their label and ignored. `connect` events carry no labels, so they count only while
+   * some endpoint has no names yet.
    */
   const matters = (line: string) =>
     line.includes('"Action":"connect"')
@@ -98,7 +102,7 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
     isWatching = true;
     while (isNeeded()) {
       const openedMs = performance.now();
-      // The stream ends with an error at every timeout.
+      // Ignore errors: the stream's normal timeout also raises one, and the loop reopens the stream.
       await readEvents().catch(() => {});
       await Bun.sleep(Math.max(0, openedMs + REOPEN_DELAY_MS - performance.now()));
     }
@@ -142,7 +146,9 @@ async function reportChanges({ engine, report }: Options, held: EndpointEntry[])
   if (changed.length > 0) await report(changed.slice(0, ATTACHMENT_NAMES_MAX));
 }
 
-/** Returns undefined for a container that was removed since it was listed. */
+/**
+ * Returns a container's DNS names and whether it is stopped, or undefined if it has been removed since it was listed.
+ */
 async function namesOf(
   engine: Options["engine"],
   id: string,
@@ -154,7 +160,7 @@ async function namesOf(
   return {
     name: Name.replace(/^\//, "").slice(0, NAME_LENGTH_MAX),
     hostnames: [...hostnames].filter((name) => name !== "" && name.length <= NAME_LENGTH_MAX),
-    // A new container keeps its names, so that they resolve as soon as it starts.
+    // A container in the `created` state does not count as stopped, so that its names resolve as soon as it starts.
     isStopped: !["created", "running", "paused"].includes(State.Status),
   };
 }

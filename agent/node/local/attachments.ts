@@ -1,10 +1,10 @@
 /**
- * Manages the overlay network addresses of standalone containers on this node: requests them from the leader, and
- * releases unused ones.
+ * Manages the overlay network addresses (attachments) of standalone containers on this node: requests them from the
+ * leader, and releases unused ones.
  *
  * The node learns its addresses from its assignments (endpoints without a service), so nothing is persisted here. An
  * address is in use while any container, running or not, is configured with it; a container being created gets GRACE_MS
- * to appear. On a network with a local driver, one attachment covers all standalone containers.
+ * to appear. On a cluster network with a node-local driver, all standalone containers share one attachment.
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -18,10 +18,15 @@ import type { ResolvConfs } from "./resolv-confs.ts";
 
 const CHECK_PERIOD_MS = 20_000;
 const GRACE_MS = 60_000;
-/** Wait this long after a removal, so that one check covers several. */
+/**
+ * Delay between a container's removal and the check for unused addresses, so that one check covers several removals.
+ */
 const GONE_DELAY_MS = 200;
 const RPC_TIMEOUT_MS = 10_000;
-/** A fixed address is released shortly after its container's removal, which may have been on another node. */
+/**
+ * How long to retry a request for a fixed address that is still taken. The address may belong to a container that was
+ * just removed, possibly on another node, and is then released shortly.
+ */
 const RELEASE_WAIT_MS = 3_000;
 const RELEASE_POLL_MS = 150;
 
@@ -33,11 +38,11 @@ type Ask = <M extends "attach" | "detach">(
 
 export type Attachments = {
   /**
-   * Allocates an address. @throws {ClusterError} see `planAttachment` in core/allocator/attachments.ts; unavailable
-   * without a leader.
+   * Allocates an overlay network address for a standalone container.
+   * @throws {ClusterError} see `planAttachment` in core/allocator/attachments.ts; unavailable without a leader.
    */
   attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
-  /** Reports whether the container was created. If it was not, the address is released. */
+  /** Call after trying to create the container for attachment `id`. If `isMade` is false, the address is released. */
   settle(id: string, isMade: boolean): void;
   /** Schedules a check for unused addresses, after a container was removed or disconnected. */
   containerGone(): void;
@@ -45,7 +50,7 @@ export type Attachments = {
   stop(): void;
 };
 
-/** Starts the attachment manager. `ask` sends a request to the leader. */
+/** Starts managing the overlay addresses of this node's standalone containers. `ask` sends a request to the leader. */
 export function startAttachments(options: {
   nodeId: () => string | undefined;
   engineSocket: string;
@@ -56,7 +61,10 @@ export function startAttachments(options: {
   graceMs?: number;
 }): Attachments {
   const { log, resolvConfs, graceMs = GRACE_MS } = options;
-  /** This node's attachments by assignment key. `use` is the address, or the network ID for a local driver. */
+  /**
+   * This node's network attachments, by their key in the node's assignments. `use` is the attachment's IP address or,
+   * for a network with a node-local driver, the network ID.
+   */
   const held = new Map<string, { id: string; use: string }>();
   const lives = new Map<string, AttachmentUsage>();
   /** Returns the attachment's usage record, creating it on first use. */
@@ -67,7 +75,10 @@ export function startAttachments(options: {
     lives.set(id, life);
     return life;
   };
-  /** Pending attach requests. Any of them may return a shared attachment, so none is released meanwhile. */
+  /**
+   * Number of attach requests in flight. While it is above zero, attachments shared by several containers are not
+   * released, because one of those requests may return such an attachment.
+   */
   let asking = 0;
   /** Resolves when the last detach request has finished. Never rejects. */
   let givingBack = Promise.resolve();
@@ -142,7 +153,8 @@ export function startAttachments(options: {
     attach: async (request) => {
       asking += 1;
       try {
-        // Wait for a pending detach, which could otherwise remove the shared attachment that this request receives.
+        // Wait for any detach request in flight. It could otherwise remove an attachment that is shared by several
+        // containers just as this request is given that attachment.
         await givingBack;
         const given = await askForAddress(request);
         const life = lifeOf(given.id);
@@ -194,13 +206,21 @@ export function startAttachments(options: {
 
 /** What this process knows about the containers that use an attachment. */
 type AttachmentUsage = {
-  /** The network has a local driver, so the attachment covers all standalone containers on it. */
+  /**
+   * True if the network has a node-local driver, in which case all standalone containers on it share this attachment.
+   */
   isShared: boolean;
   /** Number of containers being created with this attachment. */
   coming: number;
-  /** A container has used the attachment, so it can be released without a grace period. */
+  /**
+   * True once a container has used the attachment. When that container is gone, the attachment is released without a
+   * grace period.
+   */
   isMade: boolean;
-  /** Time of the last attach or settle call, by `performance.now()`. */
+  /**
+   * The `performance.now()` time at which the attachment was last requested, or a container creation with it last
+   * finished.
+   */
   changedMs: number;
 };
 
@@ -217,8 +237,8 @@ type EngineContainer = {
 type EngineNetwork = { Id: string; Name: string; Labels?: Record<string, string> | null };
 
 /**
- * Returns everything that containers use: their addresses, their mount sources, and the IDs of cluster networks with
- * standalone containers.
+ * Returns, as one set, the resources that the engine's containers use: their IP addresses, their mount sources, and the
+ * IDs of the cluster networks that have standalone containers.
  */
 async function usesOf(engineSocket: string): Promise<Set<string>> {
   const engine = createEngine(engineSocket);

@@ -1,6 +1,7 @@
 /**
- * Starts, stops and feeds the components that every node runs: the reconciler, the mesh and DNS, each in its own
- * thread. They start from their local stores, whether or not a manager is reachable.
+ * Starts and stops the components that every node runs, and passes the leader's assignments to them. They are the task
+ * reconciler, the network mesh and DNS, each in its own thread. They start from their own data on disk, whether or not
+ * a manager is reachable.
  */
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
@@ -37,7 +38,10 @@ import type {
 } from "../../reconciler/protocol.ts";
 import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
 
-/** Maximum number of acknowledgements that wait for the mesh. The leader stops waiting for old ones anyway. */
+/**
+ * Maximum number of acknowledgements to the leader that may wait for the mesh thread to apply an update. The oldest are
+ * dropped, because the leader has stopped waiting for them anyway.
+ */
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const USE_TIMEOUT_MS = 5_000;
@@ -53,19 +57,25 @@ export type LocalComponents = {
   assign(message: AssignmentsMessage, applied: () => void): void;
   /** Returns the description of this host and its engine. */
   describe(): Promise<Extract<ReconcilerResponse, { type: "description" }>["description"]>;
-  /** See `is-kept` in the reconciler's protocol. */
+  /**
+   * Returns true once the reconciler has received this network attachment of a standalone container. From then on it
+   * will not remove the attachment's network as unused.
+   */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
   /** Call after a standalone container was created, connected or disconnected. */
   refreshContainerDns: ContainerDns["refresh"];
-  /** Returns the resource usage of this host and its tasks. `past` (`host` or a task ID) adds that history. */
+  /**
+   * Returns the current resource usage of this host and its tasks. If `past` is "host" or a task ID, the usage history
+   * of that host or task is included.
+   */
   use(past?: string): Promise<LocalUsage>;
-  /** Call when a session opens: reports all task statuses again and leaves disconnected mode. */
+  /** Call when a session with the leader opens. Reports all task statuses again and ends the offline mode. */
   reportAll(): void;
-  /** Call when no manager is reachable. */
+  /** Call when no manager is reachable, to switch to offline mode. */
   managersLost(): void;
   /** Passes the offset of this host's clock to the reconciler. */
   followClock(error: ClockError | undefined): void;
-  /** Tells the mesh that this host's address has changed. */
+  /** Tells the mesh (networking) thread that this host's address has changed. */
   moved(move: AddressChange): void;
   /** Queries the mesh thread. @throws {ClusterError} deadline; unavailable if the thread has stopped. */
   askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
@@ -82,7 +92,7 @@ export type MeshResponseTo<T extends MeshQuery> = Extract<MeshResponse, { type: 
 type LocalOptions = OfflineOptions & {
   spawn: SpawnWorker;
   engineSocket: string;
-  /** The agent's API socket. If absent, the reconciler creates no containers. */
+  /** Path of the agent's Docker API socket. If absent, the reconciler creates no containers. */
   apiSocket?: string;
   meshBackend: "auto" | BackendName;
   /** Called when any container is removed or disconnected from a network. */
@@ -90,14 +100,15 @@ type LocalOptions = OfflineOptions & {
   onStatuses(told: Extract<ReconcilerOutput, { type: "statuses" }>): void;
   /** Called when the result of `describe` has changed. */
   onDescriptionChanged(): void;
-  /** Called when the mesh's support or keys for encrypted networks have changed. */
+  /** Called when this node's ability to encrypt overlay traffic, or its keys for doing so, have changed. */
   onEncryption(encryption: NodeEncryption): void;
   /** Exits the process after a thread has died. */
   fatal(message: string, details: Record<string, unknown>): never;
 };
 
 /**
- * Starts the local components. @throws {ClusterError} unavailable if the host or its engine lacks a required feature.
+ * Starts the reconciler, mesh and DNS threads.
+ * @throws {ClusterError} unavailable if the host or its engine lacks a required feature.
  */
 export async function startLocalComponents(options: LocalOptions): Promise<LocalComponents> {
   const { log } = options;
@@ -233,7 +244,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       // Run every wipe step even if one fails, for example on a network that a standalone container still uses.
       containerDns?.stop();
       const wipes = [
-        // Point redirected containers back at the engine's resolver.
+        // Restore the engine's own DNS resolver in the containers whose resolv.conf was changed to use shoal's.
         () => publishContainers([]),
         () => reconciler.request({ type: "wipe" }, { timeoutMs: WIPE_CONTAINERS_TIMEOUT_MS }),
         () => mesh.request({ type: "wipe" }, { timeoutMs: WIPE_MESH_TIMEOUT_MS }),
@@ -295,7 +306,6 @@ function workerQueries({
     askMesh: async (type, timeoutMs) => {
       const answer = await mesh.request({ type }, { timeoutMs });
       assert(answer.type === type, `unexpected response to ${type}`);
-      // The assertion above has checked the type.
       return answer as MeshResponseTo<typeof type>;
     },
   };
@@ -310,12 +320,15 @@ function logOutage(log: Logger, outage: EngineOutage | undefined): void {
   log.warn({ reason: outage.reason }, text);
 }
 
-/** Directory of the image layers that hosts of a site share. */
+/** Returns the directory of the cached image layers that this host shares with other hosts at its location. */
 function layersDir(dataDir: string): string {
   return join(dataDir, "layers");
 }
 
-/** Tracks callbacks that wait for the mesh to apply an update. Acknowledgements are cumulative. */
+/**
+ * Tracks callbacks that wait for the mesh thread to apply an update. Updates are numbered, and confirming one also
+ * confirms all earlier ones.
+ */
 function createAcks() {
   let newest = 0;
   const waiting = new Map<number, () => void>();

@@ -2,9 +2,9 @@
  * Finds the standalone containers on overlay networks that the DNS thread must know about
  * (net/dns/plain-containers.ts).
  *
- * A container created on an overlay network normally gets the network's gateway as its DNS server, and needs nothing
- * from here. That setting cannot be changed later and excludes user-supplied servers, so all other containers have
- * their resolv.conf redirected.
+ * A container that is created on an overlay network normally gets the network's gateway as its DNS server, and needs
+ * nothing from this module. That setting cannot be added to an existing container, nor combined with user-supplied DNS
+ * servers. In those cases the container's resolv.conf is rewritten to point at the gateway instead.
  */
 import { join } from "node:path";
 import { z } from "zod";
@@ -17,7 +17,10 @@ import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host
 import type { Logger } from "../../host/logger.ts";
 import { checkShape } from "../../host/shape.ts";
 
-/** Interval of the periodic refresh, which catches changes made directly on the engine's socket and engine outages. */
+/**
+ * Interval of the periodic refresh. It picks up changes that were made directly on the engine's socket, or that were
+ * missed while the engine was down.
+ */
 const REFRESH_PERIOD_MS = 20_000;
 
 const labels = z.record(z.string(), z.string()).nullish();
@@ -63,7 +66,7 @@ type Details = z.infer<typeof detailsSchema>;
 export type ContainerDns = {
   /**
    * Reads the engine's containers and updates the DNS thread. Never rejects: a failure is logged, and the next refresh
-   * repairs it. `isAttached`: a container on an overlay network may have joined or left a network.
+   * makes up for it. Pass `isAttached` as true if a container on an overlay network may have joined or left a network.
    */
   refresh(isAttached?: boolean): Promise<void>;
   stop(): void;
@@ -71,7 +74,7 @@ export type ContainerDns = {
 
 export function startContainerDns(options: {
   engine: Engine;
-  /** Hands the list to the DNS thread, and resolves to its problems. */
+  /** Sends the container list to the DNS thread. Resolves with a description of each problem that the thread found. */
   publish(containers: PlainContainer[]): Promise<string[]>;
   log: Logger;
 }): ContainerDns {
@@ -84,7 +87,8 @@ export function startContainerDns(options: {
 
   const run = async () => {
     try {
-      // Skip the listing on nodes without such containers, where only an attachment can add one.
+      // Skip listing the engine's containers if the last run found none on overlay networks and none has been attached
+      // since.
       const isListed = mustList || known?.length !== 0;
       mustList = false;
       const containers = isListed ? await find() : [];
@@ -102,7 +106,7 @@ export function startContainerDns(options: {
     }
   };
 
-  // One run at a time, and one more for all calls that arrive during it.
+  // Only one refresh runs at a time. All calls that arrive meanwhile share a single follow-up refresh.
   let running = Promise.resolve();
   let queued: Promise<void> | undefined;
   const refresh = (isAttached = true) => {
@@ -182,13 +186,14 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
           found.push({ id, addresses, hasOutsideNetwork });
         continue;
       }
-      // The engine resolves no names on its default bridge.
+      // Collect the container's node-local networks. Skip the default bridge, on which the engine resolves no names.
       const locals = networksOf(container).filter(
         (name) => !gateways.has(name) && name !== "bridge",
       );
       const localNames: string[] = [];
       for (const network of locals) localNames.push(...(await localNamesOn(network)));
-      // The engine reports the path only after the container's first start.
+      // Build the resolv.conf path from the engine's root directory, because the engine reports the path only after the
+      // container's first start.
       rootDir ??= checkShape(await engine.getJson("/info"), infoSchema).DockerRootDir;
       const redirect = {
         resolvConfPath: join(rootDir, "containers", id, "resolv.conf"),

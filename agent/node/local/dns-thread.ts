@@ -1,6 +1,6 @@
 /**
- * Starts the DNS thread before the rest of the agent is loaded, to minimize the DNS outage during an agent restart. The
- * local components adopt it later.
+ * Starts the DNS thread before the rest of the agent is loaded, to minimize the DNS outage during an agent restart.
+ * `startLocalComponents` later takes over the running thread.
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
@@ -9,7 +9,7 @@ import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/wo
 
 export type DnsThread = {
   client: WorkerClient<DnsInput, DnsAnswer, never>;
-  /** Settles once the thread serves the names from the table on disk. */
+  /** Settles once the thread has loaded the service endpoints stored on disk and is serving their names. */
   ready: Promise<DnsAnswer>;
 };
 
@@ -23,17 +23,17 @@ function startThread(dataDir: string, spawn: SpawnWorker): DnsThread {
   return { client, ready };
 }
 
-/** Returns the directory of the mesh's endpoint table. */
+/** Returns the directory in which the mesh thread stores the cluster's service endpoints. */
 export function meshDir(dataDir: string): string {
   return join(dataDir, "mesh");
 }
 
-/** Starts the thread at process startup, if the previous run left an endpoint table. */
+/** Starts the DNS thread at process startup, if the previous agent process left service endpoints on disk. */
 export function startDnsEarly(dataDir: string, spawn: SpawnWorker): void {
   if (existsSync(meshDir(dataDir))) early ??= startThread(dataDir, spawn);
 }
 
-/** Returns the early thread on the first call, and otherwise starts a new one. */
+/** Returns the thread that `startDnsEarly` started, if it has not been taken yet. Otherwise starts a new DNS thread. */
 export function takeDnsThread(dataDir: string, spawn: SpawnWorker): DnsThread {
   const thread = early ?? startThread(dataDir, spawn);
   early = undefined;

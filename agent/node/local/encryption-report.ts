@@ -1,6 +1,7 @@
 /**
  * Reports this node's support for encrypted networks (`NodeEncryption`) to the leader. The report is repeated until the
- * node's own peer entry in its assignments matches, so it survives the loss of a session, a leader or the agent.
+ * leader's assignments show the same value for this node, so a lost session, a leader change or an agent restart cannot
+ * lose it.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -9,7 +10,10 @@ import type { NodeEncryption } from "../../../core/objects/node.ts";
 import type { Logger } from "../../host/logger.ts";
 
 const RETRY_MS = 1_000;
-/** Delay before repeating a successful report, which allows the updated peer entry to arrive. */
+/**
+ * Delay before repeating a successful report. It gives the leader time to send back the updated value, which makes the
+ * repetition unnecessary.
+ */
 const REPEAT_DELAY_MS = 5_000;
 
 export type EncryptionReport = {
@@ -19,14 +23,14 @@ export type EncryptionReport = {
   stop(): void;
 };
 
-/** Starts the reporter. `ask` sends the state to the leader. */
+/** Starts reporting this node's network encryption state. `ask` sends the state to the leader. */
 export function startEncryptionReport(options: {
   nodeId: () => string | undefined;
   ask: (encryption: NodeEncryption) => Promise<unknown>;
   log: Logger;
 }): EncryptionReport {
   let said: NodeEncryption | undefined;
-  /** The state that the managers have stored. Undefined until the first assignments arrive. */
+  /** This node's encryption state as the managers have stored it. Undefined until the first assignments arrive. */
   let known: { encryption: NodeEncryption | undefined } | undefined;
   let timer: Timer | undefined;
   let isAsking = false;
@@ -40,7 +44,7 @@ export function startEncryptionReport(options: {
     timer.unref();
   };
   const tell = () => {
-    // The mesh keeps reporting after the node has left the cluster, so check for a node ID.
+    // Also check for a node ID, because the mesh thread keeps sending updates after the node has left the cluster.
     if (isAsking || isStopped || !said || !isDue() || options.nodeId() === undefined) return;
     isAsking = true;
     const telling = said;

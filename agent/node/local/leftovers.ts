@@ -15,14 +15,18 @@ export type Leftovers = {
   networks: { id: string; name: string }[];
 };
 
-/** @throws {ClusterError} unavailable if the engine is unreachable. */
+/**
+ * Lists the task containers and cluster networks that exist in the engine.
+ * @throws {ClusterError} unavailable if the engine is unreachable.
+ */
 export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
   const docker = createDocker(engineSocket);
   const containers: Leftovers["containers"] = [];
   for (const { id } of await docker.listContainers(TASK_ID_LABEL)) {
     const details = await docker.inspectContainer(id);
     const name = details?.Name.replace(/^\//, "");
-    // An image committed from a task container inherits its labels, so also compare the name.
+    // Also compare the container's name with its task label. A user's container has the same labels if its image was
+    // committed from a task container.
     if (!details || !name || details.Config.Labels?.[TASK_NAME_LABEL] !== name) continue;
     const stopGraceSeconds = details.Config.StopTimeout ?? STOP_GRACE_SECONDS_DEFAULT;
     containers.push({ id, name, stopGraceSeconds });

@@ -1,4 +1,7 @@
-/** Manages the NAT tunnel thread (net/nat-tunnel), which runs only while a peer is reached through the tunnel. */
+/**
+ * Manages the thread that tunnels overlay traffic to nodes across NAT (net/nat-tunnel). The thread runs only while some
+ * node needs the tunnel.
+ */
 import { isDeepStrictEqual } from "node:util";
 import type { NatTunnelPlan } from "../../../net/mesh/plan/nat-tunnel-plan.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -14,7 +17,7 @@ import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/wo
 const CHECK_PERIOD_MS = 60_000;
 
 export type NatTunnelThread = {
-  /** Applies the tunnel plan. Undefined means that no peer needs the tunnel. */
+  /** Applies the tunnel configuration. Undefined means that no other node needs the tunnel. */
   follow(plan: NatTunnelPlan | undefined): void;
   /** Retries the handshakes now, because the WAN link may be back. */
   tryAgain(): void;
@@ -30,7 +33,7 @@ type Running = {
 
 export function createNatTunnelThread(options: {
   spawn: SpawnWorker;
-  /** Returns undefined while the node has no usable certificate. */
+  /** Returns the node's key and certificates, or undefined while it has no usable certificate. */
   tls(): TlsIdentity | undefined;
   log: Pick<Logger, "info" | "warn">;
   fatal(message: string, details: Record<string, unknown>): never;
@@ -65,7 +68,10 @@ export function createNatTunnelThread(options: {
     });
     return started;
   };
-  /** A new thread must wait for the old one to stop, because they share a device and a port. */
+  /**
+   * Resolves when the previous tunnel thread has stopped. A new thread must wait for that, because both use the same
+   * network device and port.
+   */
   let ending: Promise<void> = Promise.resolve();
   const end = (isOver: boolean) => {
     const ended = running;
@@ -83,7 +89,7 @@ export function createNatTunnelThread(options: {
     if (running && (running.hasFailed || !isDeepStrictEqual(running.fixed, fixed)))
       await end(false);
     await ending;
-    // The plan may have been cleared during the wait.
+    // The tunnel may have become unnecessary during the wait.
     if (!plan) return;
     running ??= start(fixed);
     const { told } = running;

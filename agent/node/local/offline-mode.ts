@@ -1,4 +1,7 @@
-/** Connects the code in `../offline/` to the reconciler and the mesh, and enables it while no manager is reachable. */
+/**
+ * Offline mode: while no manager is reachable, nodes exchange task health directly with each other. This file connects
+ * that code (`../offline/`) to the reconciler and mesh threads, and turns it on and off.
+ */
 import { join } from "node:path";
 import type { UnixMs } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
@@ -28,9 +31,14 @@ export type LocalWorkers = {
 export type OfflineOptions = {
   dataDir: string;
   log: Logger;
-  /** If absent, the node exchanges no task health with its peers while disconnected. */
+  /**
+   * The dependencies for exchanging task health with other nodes while no manager is reachable. If absent, that
+   * exchange is disabled.
+   */
   neighbours?: Pick<PeerHealthDeps, "identity" | "random"> & {
-    /** See `NodeClock.confirmedMs`. */
+    /**
+     * Returns the estimated cluster time if another node has confirmed it, and otherwise the last time stored on disk.
+     */
     confirmedMs(): UnixMs;
   };
 };

@@ -1,6 +1,7 @@
 /**
- * The resolv.conf files mounted into standalone containers, one per attachment. They are kept in the data directory,
- * because the engine restarts these containers after a reboot even if the agent is not running.
+ * The resolv.conf files that are mounted into standalone containers, one per overlay network attachment. They are kept
+ * in the data directory, so that they exist after a reboot: the engine restarts these containers even if the agent is
+ * not running.
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";
@@ -9,7 +10,7 @@ import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 export type ResolvConfs = {
   /** Writes the file and returns its path. */
   write(attachmentId: string, text: string): string;
-  /** Whether the path is in this directory, even if the file no longer exists. */
+  /** Returns true if the path is inside the directory of these resolv.conf files, even if the file no longer exists. */
   isOwn(path: string): boolean;
   remove(attachmentId: string): void;
   /** Removes the files for which `isUsed` is false. */

@@ -1,6 +1,6 @@
 /**
- * Tracks the other hosts of this node's site (SITE_LABEL) and pulls images through them (agent/images/DESIGN.md). The
- * image code is loaded only if there is such a host.
+ * Tracks the other hosts of this node's site (hosts with the same SITE_LABEL, which share a WAN link), and shares image
+ * downloads with them (agent/images/DESIGN.md). The image sharing code is loaded only if there is such a host.
  */
 import { rm } from "node:fs/promises";
 import type { AssignmentsMessage, Peer } from "../../../core/dispatcher/assignment.ts";
@@ -11,7 +11,7 @@ import type { SiteImages, SiteImagesDeps } from "../../images/site-images.ts";
 import type { ReconcilerInput, ReconcilerOutput } from "../../reconciler/protocol.ts";
 
 export type Site = {
-  /** Loads the node ID and peers that the previous run stored. */
+  /** Initializes the node ID and the list of cluster nodes from the data that the previous agent process stored. */
   start(nodeId: NodeId | undefined, peers: Iterable<Peer>): void;
   assign(message: Pick<AssignmentsMessage, "type" | "put" | "removed">): void;
   take(
@@ -21,7 +21,7 @@ export type Site = {
 };
 
 export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput): void }): Site {
-  /** Peers of all sites, by assignment key. */
+  /** All nodes of the cluster, at any site, by their key in the node's assignments. */
   const peers = new Map<string, Peer>();
   let ownId: NodeId | undefined;
   let images: Promise<SiteImages> | undefined;

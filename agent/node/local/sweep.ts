@@ -1,4 +1,7 @@
-/** Finishes a leave that was interrupted, using the node's local stores. If those are gone too, see leftovers.ts. */
+/**
+ * Finishes an interrupted `swarm leave`, using the reconciler's and the mesh's data on disk. If that data is gone too,
+ * see leftovers.ts.
+ */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { removeIdentity } from "../../host/identity.ts";
@@ -15,8 +18,8 @@ export type SweepOptions = {
 };
 
 /**
- * Removes the former node's containers, networks, kernel state and files. node.json goes first, so the next call
- * completes an interrupted sweep.
+ * Removes the former node's containers, networks, kernel state and files. node.json is deleted first, so that an
+ * interrupted cleanup is completed by the next call.
  * @throws {ClusterError} if something could not be removed; the files are deleted anyway.
  */
 export async function sweepNode(options: SweepOptions): Promise<void> {

@@ -1,6 +1,7 @@
 /**
- * Stores the time of the last contact with a manager. Certificates are not renewed while disconnected, and a site may
- * be disconnected for longer than their lifetime, so its nodes validate each other's certificates as of that time.
+ * Stores the time of the last contact with a manager. Certificates cannot be renewed without a manager, and a group of
+ * nodes may be cut off for longer than the certificates' lifetime. Those nodes therefore validate each other's
+ * certificates as of that time.
  *
  * The risk from a certificate taken from an old disk or backup is limited:
  *
@@ -16,7 +17,10 @@ import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { Logger } from "../../host/logger.ts";
 
 export type LastContact = {
-  /** Returns the identity with the time at which peers' certificates are currently validated. */
+  /**
+   * While no manager is reachable, returns `tls` with the time of the last manager contact attached, so that other
+   * nodes' certificates are validated as of that time. Otherwise returns `tls` unchanged.
+   */
   judging(tls: TlsIdentity): TlsIdentity;
   managersHeard(): void;
   managersLost(): void;
@@ -24,7 +28,10 @@ export type LastContact = {
   keep(): void;
 };
 
-/** Creates the tracker. See `NodeClock` for `confirmedMs`. */
+/**
+ * Starts tracking the time of the last contact with a manager, which is stored at `path`. `confirmedMs` returns the
+ * latest trustworthy time (see `NodeClock`).
+ */
 export function createLastContact(options: {
   path: string;
   confirmedMs(): UnixMs;
@@ -34,7 +41,10 @@ export function createLastContact(options: {
   let areThere = false;
   let heardAtMs: UnixMs | undefined;
   let isKept = false;
-  /** The file's content is outdated, which matters if removing it failed. */
+  /**
+   * True once a manager has been reached, after which the time in the file is outdated. The file is then ignored even
+   * if deleting it failed.
+   */
   let isOld = false;
   const atMs = (): UnixMs => {
     if (heardAtMs !== undefined) return heardAtMs;
@@ -80,7 +90,7 @@ export function createLastContact(options: {
   };
 }
 
-/** Whether a certificate issued at `beginMs` is the newest that the node has presented. */
+/** Returns true if the node has not presented a newer certificate than the one issued at `beginMs`. */
 export type IsNewest = (nodeId: NodeId, beginMs: UnixMs) => boolean;
 
 export function createNewestCertificateCheck(): IsNewest {

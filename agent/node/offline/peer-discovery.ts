@@ -1,15 +1,15 @@
 /**
- * LAN peer discovery: lets the nodes of a site find each other after their addresses change while no manager is
- * reachable. It uses plain UDP, because the overlay still points to the old addresses.
+ * LAN peer discovery: lets the nodes on one LAN find each other after their addresses change while no manager is
+ * reachable. It uses plain UDP, because the overlay network still points to the old addresses.
  *
- * A moved node broadcasts `here`. Each receiver sends `who` with a challenge to the source address, and the moved node
- * responds with a signed `me`.
+ * A node whose address has changed broadcasts a `here` message. Each receiver sends a `who` message with a challenge to
+ * the source address, and the node responds with a signed `me` message.
  *
  * 1. `here` is an unauthenticated hint. Only `me` is trusted: it is signed, and contains the address and the challenge
- *    that was sent to it. This prevents replay and claiming another node's address.
- * 2. Only a node that has moved broadcasts or signs anything.
- * 3. Malformed messages and unknown nodes are ignored. Challenges are stateless, so a flood of hints cannot evict
- *    others.
+ *    that was sent to that address. This prevents replay and claiming another node's address.
+ * 2. Only a node whose address has changed broadcasts or signs anything.
+ * 3. Malformed messages and unknown nodes are ignored. Challenges are stateless, so a flood of `here` messages cannot
+ *    displace real ones.
  * 4. Responses have a TTL of 1, so spoofed requests cannot flood hosts outside the LAN.
  */
 import { z } from "zod";
@@ -31,7 +31,9 @@ import type { IsNewest } from "./last-contact.ts";
 
 const BROADCAST = "255.255.255.255";
 const PERIOD_MS = 3_000;
-/** Limit on signed responses per period: more than a site needs, and cheap for the host. */
+/**
+ * Maximum number of signed responses per PERIOD_MS. It is more than the nodes of one LAN need, and costs little CPU.
+ */
 const RESPONSES_PER_PERIOD = 200;
 const BYTES_MAX = 8_192;
 /** TTL of sent packets, which keeps them on the LAN. */
@@ -49,7 +51,10 @@ const claims = z.object({ number: text, dataPathAddr: text });
 export type PeerDiscovery = { end(): void };
 
 export type PeerDiscoveryDeps = {
-  /** Returns this node. `hasMoved` means that the managers do not know its new address yet. */
+  /**
+   * Returns this node's identity and address. `hasMoved` is true if the address has changed and the managers do not
+   * know that yet.
+   */
   own(): { nodeId: NodeId; tls: TlsIdentity; dataPathAddr: string; hasMoved: boolean } | undefined;
   /** Returns a node's last known address, or undefined for an unknown node. */
   addressOf(nodeId: NodeId): string | undefined;
@@ -58,19 +63,25 @@ export type PeerDiscoveryDeps = {
   found(move: AddressChange): void;
   port: number;
   log: Pick<Logger, "info" | "warn" | "debug">;
-  /** @default 255.255.255.255 */
+  /** The address to send announcements to. @default 255.255.255.255 */
   broadcast?: string;
-  /** @default 0.0.0.0 */
+  /** The address to listen on. @default 0.0.0.0 */
   host?: string;
   periodMs?: number;
 };
 
 type Socket = Bun.udp.Socket<"buffer">;
 
-/** Ignores ICMP errors from nodes that are not listening, because they have reconnected or are restarting. */
+/**
+ * Ignores ICMP errors. They come from nodes that are not listening because they have reconnected to the managers or are
+ * restarting.
+ */
 const ignoreSocketError = () => undefined;
 
-/** Listens for moved peers, and announces this node if it has moved, until `end` is called. */
+/**
+ * Listens for nodes that announce a changed address, and announces this node's own address if it has changed, until
+ * `end` is called.
+ */
 export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
   const { log, port } = ports;
   let isOver = false;
@@ -82,7 +93,7 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
     try {
       to?.send(JSON.stringify(message), port, address);
     } catch (error) {
-      // There may be no route yet; the next period retries.
+      // There may be no route yet. The periodic announcement is repeated, so only log the failure.
       log.debug({ err: String(error), to: address }, "Failed to send a peer discovery message");
     }
   };
@@ -124,7 +135,8 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
     answersLeft = RESPONSES_PER_PERIOD;
     const own = ports.own();
     if (!own?.hasMoved || isOver) return;
-    // Bind to the node's address, so that the broadcast leaves on that device regardless of routes.
+    // Bind to the node's own address, so that the broadcast is sent on that network interface regardless of the routing
+    // table.
     const sender = await Bun.udpSocket({
       hostname: own.dataPathAddr,
       port: 0,

@@ -3,13 +3,14 @@
  * avoids dead tasks.
  *
  * 1. Nothing listens or is sent while a manager is reachable.
- * 2. Reports use mutual TLS between mesh addresses, so they need no extra firewall rule.
+ * 2. Reports use mutual TLS between the nodes' overlay addresses, so they need no extra firewall rule.
  * 3. A node reports only its own tasks. Each report is complete, so the next one makes up for a lost one.
  * 4. A peer that times out gets no connections while other replicas are serving. A peer that closes or refuses the
  *    connection is alive and may still reach the managers, so its endpoints are kept.
  * 5. Peers whose addresses have changed are located by peer-discovery.ts.
  * 6. Certificates that expired after the last manager contact are accepted (last-contact.ts).
- * 7. Each node reports to at most NEIGHBOURS_MAX peers with the closest host addresses, which are probably in its site.
+ * 7. Each node reports to at most NEIGHBOURS_MAX peers with the closest host addresses, which are probably at the same
+ *    location.
  */
 import { backOffMs, withJitterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
@@ -37,13 +38,13 @@ const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 15_000;
 /** Delay before a timed-out peer counts as dead, long enough for an agent restart. */
 const DEAD_AFTER_MS = 8_000;
-/** Time for the mesh to route to a peer's new address. */
+/** How long to wait for the overlay network to be rerouted to a peer's new address before dialing that peer again. */
 const TUNNEL_MS = 500;
 
 export type PeerHealth = {
   /** Reports which of this node's tasks are serving, and which are waiting for their ports to open. */
   tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
-  /** Stops the exchange, because a manager is reachable or the agent is stopping. */
+  /** Stops exchanging task health with other nodes. Call when a manager is reachable again or the agent is stopping. */
   end(): void;
 };
 
@@ -57,13 +58,16 @@ export type PeerHealthDeps = {
   found(move: AddressChange): void;
   log: Pick<Logger, "info" | "warn" | "debug">;
   random: Random;
-  /** @default NEIGHBOUR_PORT */
+  /** The TCP port for task health reports. @default NEIGHBOUR_PORT */
   port?: number;
-  /** @default SILENT_AFTER_MS */
+  /** Delay before a peer whose connection timed out counts as dead. @default DEAD_AFTER_MS */
   silentAfterMs?: number;
 };
 
-/** Creates the exchange, which stays idle until the first `tell`. */
+/**
+ * Creates the component that exchanges task health with other nodes while no manager is reachable. It stays idle until
+ * the first call of `tell`.
+ */
 export function createPeerHealth(ports: PeerHealthDeps): PeerHealth {
   let round: Round | undefined;
   return {
@@ -78,7 +82,7 @@ export function createPeerHealth(ports: PeerHealthDeps): PeerHealth {
   };
 }
 
-/** The exchange during one period of disconnection. */
+/** The exchange of task health reports during one period in which no manager is reachable. */
 type Round = PeerHealth;
 
 function startRound(ports: PeerHealthDeps): Round {
@@ -87,7 +91,7 @@ function startRound(ports: PeerHealthDeps): Round {
   let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
   let server: RpcServer | undefined;
   let whereabouts: PeerDiscovery | undefined;
-  /** For each peer in back-off, a function that redials it immediately. */
+  /** For each peer that is waiting to be redialed after a failure, a function that redials it immediately. */
   const waiting = new Map<string, () => void>();
   const { later, clearAll } = createTimers();
   const inbound = trackInbound(ports, later, () => isOver);
@@ -254,7 +258,8 @@ function trackInbound(
       heard.set(nodeId, left);
       if (isOver()) return;
       if (!hasReason(error, "keepalive-timeout")) {
-        // The peer closed the connection. The outbound dial determines whether it is still alive.
+        // The peer closed the connection normally, so do not report it as dead here. This node's own connection
+        // attempts to the peer decide that.
         if (left === 0) heard.delete(nodeId);
         return;
       }
@@ -267,7 +272,10 @@ function trackInbound(
   return { add, has: (nodeId: string) => heard.has(nodeId) };
 }
 
-/** Whether the host is up but not listening, because it can reach the managers or runs an older version. */
+/**
+ * Returns true if the peer's host is up but refused the connection. A peer does not listen if it can reach the managers
+ * or runs an older version.
+ */
 function isConnectionRefused({ message }: ClusterError): boolean {
   return message.includes("ECONNREFUSED");
 }

@@ -8,7 +8,10 @@ import type { MeshTable } from "../../../net/endpoints/table.ts";
 import type { RemoteTask } from "../../reconciler/start-order.ts";
 
 export type RemoteTasks = {
-  /** Sets the services to watch. `tell` is called now and after every report. */
+  /**
+   * Sets the services to watch. The `tell` callback receives their tasks on other hosts now, and again after every
+   * health report.
+   */
   ask(serviceNames: readonly string[]): Promise<void>;
   take(word: ReadinessReport): Promise<void>;
 };
@@ -20,7 +23,7 @@ export function createRemoteTasks(ports: {
   const words = new Map<NodeId, ReadinessReport["taskIds"]>();
   let asked: readonly string[] = [];
   const answer = async () => {
-    // Avoid reading the table from disk when no service is watched.
+    // Avoid reading the service endpoints from disk when no service is watched.
     if (asked.length === 0) return;
     const { settings, services, endpoints } = await ports.table();
     const names = new Map([...services.values()].map(({ serviceId, name }) => [serviceId, name]));

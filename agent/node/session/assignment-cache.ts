@@ -1,7 +1,10 @@
 /**
- * Remembers the node's position in the shared assignments and which assignments are its own, so that a new session can
- * resume. It merges a session's opening messages into one: the complete set, or the difference from the previous
- * session. Secrets and configs that the node already has are not sent again.
+ * Remembers which assignments the node has already received, so that a new session with the leader needs to send only
+ * the difference. Assignments are of two kinds: a versioned table shared by all nodes, and the node's own items, such
+ * as its tasks and secrets.
+ *
+ * The first messages of a session are merged into one: the complete set, or the difference from the previous session.
+ * Secrets and configs that the node already has are not sent again.
  */
 import {
   type AssignmentsMessage,
@@ -12,31 +15,44 @@ import {
 import { PAYLOADS_MAX } from "../../../net/rpc/schemas.ts";
 
 export type AssignmentCache = {
-  /** Starts a new session, and returns the resume parameters for `session-open`. */
+  /**
+   * Call when a new session starts. Returns the `session-open` parameters that tell the leader which assignments this
+   * node already has.
+   */
   begin(): { held?: CachedAssignments };
   /**
-   * Applies a shared update. Returns the message for the local components, undefined while the node's own assignments
-   * have not arrived, or `gap` if the update does not follow the current position.
+   * Applies an update to the assignments that all nodes share. Returns the message to pass to the worker threads;
+   * undefined if the update is buffered until the node's own assignments arrive; or "gap" if an earlier update is
+   * missing.
    */
   step(update: SharedUpdate, generation: number): AssignmentsMessage | "gap" | undefined;
-  /** Applies a message addressed to this node, and returns the message for the local components. */
+  /**
+   * Applies an assignment message that is addressed to this node alone, and returns the message to pass to the worker
+   * threads.
+   */
   take(message: AssignmentsMessage): AssignmentsMessage;
 };
 
 type Change = Pick<AssignmentsMessage, "put" | "removed">;
 /**
- * The shared updates received while a session opens. `isWhole` means that they start with the full table, and `mark` is
- * the resulting position.
+ * The merged updates to the cluster-wide assignments that arrive while a session is opening. `isWhole` is true if they
+ * replace all earlier cluster-wide assignments, and `mark` is the version that they lead to.
  */
 type Opening = Change & { isWhole: boolean; mark: string | undefined };
 
 /** Creates an empty cache. */
 export function createAssignmentCache(): AssignmentCache {
-  /** The position in the shared updates that the local components have received. */
+  /** The version of the cluster-wide assignments that was last passed to the worker threads. */
   let mark: string | undefined;
-  /** The node's own items by key, with the `payloadName` of large contents. */
+  /**
+   * The keys of the items assigned to this node alone. For secrets and configs, the value is a versioned name
+   * (`payloadName`), which tells the leader not to resend them.
+   */
   let own = new Map<string, string | undefined>();
-  /** Shared updates buffered until the node's own assignments arrive. */
+  /**
+   * Updates to the cluster-wide assignments, buffered at the start of a session until the node's own assignments
+   * arrive.
+   */
   let opening: Opening | undefined;
 
   const noteOwn = ({ put, removed }: Change) => {
@@ -67,7 +83,8 @@ export function createAssignmentCache(): AssignmentCache {
     take: (message) => {
       const before = opening;
       if (!message.isOwn) {
-        // A manager of version 0.1.0 sends everything in these messages, without shared updates.
+        // A version 0.1.0 manager does not separate cluster-wide assignments from the node's own, and sends both in
+        // this message. Nothing can be cached in that case.
         if (message.type === "complete") {
           mark = undefined;
           opening = undefined;
@@ -92,7 +109,7 @@ export function createAssignmentCache(): AssignmentCache {
   };
 }
 
-/** Merges two consecutive changes. */
+/** Merges two consecutive assignment changes into one. */
 function mergeChanges(first: Change, { put, removed }: Change): Change {
   const items = new Map(first.put.map((item) => [item.key, item]));
   const gone = new Set(first.removed);

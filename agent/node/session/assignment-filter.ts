@@ -1,11 +1,14 @@
 /**
- * Filters assignments for each worker thread. The reconciler's store is thus not written for every endpoint change in
- * the cluster, and the mesh never sees secrets or registry credentials.
+ * Selects the assignments that each worker thread needs. This way the reconciler does not write to disk for every
+ * endpoint change in the cluster, and the mesh thread never sees secrets or registry credentials.
  */
 import type { AssignmentItem } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
 
-/** Selects the reconciler's items. The only endpoints included are those of this node's standalone containers. */
+/**
+ * Selects the assignments for the task reconciler. Endpoints are left out, except for those of this node's standalone
+ * containers.
+ */
 export function filterForReconciler(
   put: readonly AssignmentItem[],
   nodeId: NodeId | undefined,
@@ -17,8 +20,8 @@ export function filterForReconciler(
 }
 
 /**
- * Selects the mesh's items. Tasks are included only if they have custom DNS servers, and without the rest of their
- * container spec.
+ * Selects the assignments for the mesh (networking) thread. Tasks are included only if they have custom DNS servers,
+ * and without the rest of their container spec.
  */
 export function filterForMesh(put: readonly AssignmentItem[]): AssignmentItem[] {
   return put.flatMap((item): AssignmentItem[] => {

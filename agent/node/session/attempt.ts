@@ -1,4 +1,4 @@
-/** One attempt to open a session on an established connection, and that session until it ends. */
+/** Opens a session with the leader over an established connection, and runs that session until it ends. */
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
 import { unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
@@ -27,9 +27,11 @@ export type AttemptDeps = {
   managers: KnownManagers;
   unpack: ((step: Uint8Array) => SharedUpdate | undefined) | undefined;
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
-  /** The leader accepted the session. Called before any assignment is delivered. */
+  /** Called when the leader has accepted the session, before any assignment is delivered. */
   onOpen(session: OpenSession, response: RpcMethods["session-open"]["result"]): void;
-  /** The notifications that arrived before the response have been delivered. */
+  /**
+   * Called after `onOpen`, once the notifications that arrived before the `session-open` response have been delivered.
+   */
   onReady(): void;
   /** Called synchronously when an open session ends. */
   onEnd(): void;
@@ -60,7 +62,10 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
     OPEN_TIMEOUT_MS + COMPLETE_TIMEOUT_MS,
   );
 
-  /** Runs `act` if the notification is for this session. Buffers it until the response reveals the session ID. */
+  /**
+   * Runs `act` if the notification belongs to this session. Notifications that arrive before the `session-open`
+   * response are buffered, because the session ID is not known yet.
+   */
   const inSession = (sessionId: string | undefined, act: () => void) => {
     const run = () => {
       if (!session || isOver) return;
@@ -93,7 +98,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   connection.onNote("assignments", ({ sessionId, message }) =>
     inSession(sessionId, () => generations.take(message)),
   );
-  // Shared updates carry no session ID: they apply to the session of this connection.
+  // Updates that are broadcast to all nodes carry no session ID. They apply to whichever session uses this connection.
   connection.onNote("shared", ({ step }) => inSession(undefined, () => generations.step(step)));
   connection.onNote("session-end", ({ sessionId, reason }) =>
     inSession(sessionId, () => end({ reason, keepsRelay: isRelayed })),

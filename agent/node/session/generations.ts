@@ -1,6 +1,7 @@
 /**
- * Checks the order of a session's assignments: a complete set first, then consecutive generations, including every one
- * that the leader reports as sent. A gap ends the session, and the next session resynchronizes.
+ * Checks that a session's assignment messages arrive in order and without loss. Each message has a sequence number
+ * (generation), and the first must be a complete set. The session is ended if a number is skipped, or if a message that
+ * the leader reports as sent never arrives. The next session then resynchronizes.
  */
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
 import type { AssignmentCache } from "./assignment-cache.ts";
@@ -10,9 +11,12 @@ const LOST_AFTER_MS = 60_000;
 export type Generations = {
   /** Processes a message addressed to this node. */
   take(message: AssignmentsMessage): void;
-  /** Processes an encoded update shared by all nodes. */
+  /** Processes an encoded assignment update that the leader broadcast to all nodes. */
   step(step: Uint8Array): void;
-  /** Records the last generation that the leader has sent, from a heartbeat response. */
+  /**
+   * Records the sequence number of the last assignment message that the leader has sent, as reported in a heartbeat
+   * response.
+   */
   sent(generation: number): void;
 };
 
@@ -25,7 +29,10 @@ export function followGenerations(options: {
 }): Generations {
   const { holding, deliver, onGap } = options;
   let generation = 0;
-  /** The generation at which this node has been lagging behind the leader, and since when. */
+  /**
+   * Set while the leader has sent more messages than this node has received: the last sequence number received, and
+   * since when it has not advanced.
+   */
   let behind: { generation: number; sinceMs: number } | undefined;
   return {
     take: (message) => {
@@ -54,7 +61,8 @@ export function followGenerations(options: {
       generation += 1;
       if (message) deliver(message, generation);
     },
-    // A large set may still be in flight on a slow link, so fail only if there is no progress at all.
+    // A large message may still be in flight on a slow link, so end the session only if nothing at all arrives for
+    // LOST_AFTER_MS.
     sent: (last) => {
       if (generation >= last) behind = undefined;
       else if (behind?.generation !== generation)

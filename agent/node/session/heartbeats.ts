@@ -10,22 +10,34 @@ import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { sessionKeepaliveMs } from "../../../net/rpc/keepalive.ts";
 
-/** How many heartbeats may stay unanswered: half of the leader's limit, to leave time to find another leader. */
+/**
+ * How many heartbeats may stay unanswered before the node ends the session. It is half the number after which the
+ * leader marks the node down, which leaves time to find another leader.
+ */
 const HEARTBEAT_UNANSWERED_MAX = HEARTBEAT_MISSED_MAX / 2;
 /** Upper limit of the response timeout, so that a long heartbeat period does not delay detecting a broken link. */
 const HEARTBEAT_TIMEOUT_MS_MAX = 10_000;
-/** Response timeout of a probe. It is shorter, because a status report is waiting to be delivered. */
+/**
+ * Response timeout of an extra heartbeat sent by `probe`. It is shorter than usual, because a task status report is
+ * waiting to be delivered.
+ */
 const PROBE_TIMEOUT_MS = 5_000;
 
 export type Heartbeats = {
   /** Sends a heartbeat every period, without waiting for earlier responses. */
   every(periodMs: number): void;
-  /** Sends an extra heartbeat now if the period is long, to check that the leader is reachable. */
+  /**
+   * Checks that the leader is reachable by sending an extra heartbeat now. Does nothing if regular heartbeats are
+   * frequent anyway.
+   */
   probe(): void;
   stop(): void;
 };
 
-/** Creates the sender. With `isQuiet`, keepalives are slowed down to match the heartbeat period. */
+/**
+ * Creates a session's heartbeat sender. If `isQuiet` is true, the connection's keepalive messages are slowed down to
+ * match the heartbeat period.
+ */
 export function createHeartbeats(options: {
   connection: RpcConnection;
   sessionId: string;

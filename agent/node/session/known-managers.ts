@@ -6,7 +6,7 @@ const MANAGERS_MAX = 64;
 
 export type KnownManagers = {
   learn(managers: ManagerAddress[]): void;
-  /** Learns the managers and the Raft membership from a leader's response. */
+  /** Updates the known managers and the Raft member list (`named`) from a leader's response. */
   learnNamed(answer: Pick<RpcMethods["heartbeat"]["result"], "managers" | "named">): void;
   /**
    * Returns the next manager, round robin. The addresses `justAsked` and `avoided` are used only if there is no other.
@@ -22,8 +22,8 @@ export function createKnownManagers(ports: {
 }): KnownManagers {
   let learned: ManagerAddress[] = [];
   /**
-   * The round-robin position. Redirects do not move it, or a manager that redirects to a dead one would be retried
-   * forever.
+   * The address last returned by the round robin. Following a redirect does not change it; otherwise a manager that
+   * redirects to a dead leader would be retried forever.
    */
   let triedLast: string | undefined;
   const learn = (managers: ManagerAddress[]) => {
@@ -38,7 +38,8 @@ export function createKnownManagers(ports: {
       if (managers.length === 0) return;
       learn(managers);
       const nodeIds = managers.slice(0, MANAGERS_MAX).map(({ nodeId }) => nodeId);
-      // Version 0.1.0 sends no index with the list, so treat it as current until the next response.
+      // Version 0.1.0 does not send the Raft index at which the list was valid (`asOf`), so treat its list as the
+      // newest until the next response.
       ports.onNamed?.(named ?? { nodeIds, asOf: Number.MAX_SAFE_INTEGER });
     },
     next: (justAsked, avoided) => {

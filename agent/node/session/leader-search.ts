@@ -1,4 +1,7 @@
-/** Chooses the manager for each attempt to open a session: follows redirects, uses relays and backs off. */
+/**
+ * Chooses the manager to contact for each attempt to open a session. Follows redirects to the leader or to a follower
+ * that relays the session, and backs off after failures.
+ */
 import { backOffMs } from "../../../core/back-off.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { KnownManagers } from "./known-managers.ts";
@@ -14,9 +17,11 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
   const unreachable = new Set<string>();
   /** The manager that the last attempt redirected to. */
   let leader: ManagerAddress | undefined;
-  /** The leader that redirected this node to a relay. */
+  /**
+   * The leader that last redirected this node to a relay, which is a follower that forwards the session to the leader.
+   */
   let sentBy: ManagerAddress | undefined;
-  /** The relay of the last session, which is tried again before the other managers. */
+  /** The follower that relayed the last session to the leader. It is tried again before the other managers. */
   let relay: ManagerAddress | undefined;
   let needsDirectSession = false;
   let redirects = 0;
@@ -25,10 +30,12 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
 
   return {
     unreachable,
-    /** True after a relay failed: the next session must go to the leader itself. */
+    /**
+     * Returns true if a relaying follower has failed, in which case the next session must go directly to the leader.
+     */
     needsDirectSession: () => needsDirectSession,
 
-    /** Returns the manager to try. `hint` is the leader according to this node's own Raft member. */
+    /** Returns the manager to try next. On a manager, `hint` is the leader according to the local Raft state. */
     next: (hint: ManagerAddress | undefined): ManagerAddress | undefined => {
       // After repeated failures the unreachable managers are tried too, because they may be back.
       const avoided = failures > 1 ? undefined : unreachable;

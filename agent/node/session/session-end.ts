@@ -9,9 +9,12 @@ export type SessionEnd = {
   error?: ClusterError | undefined;
   /** The manager to try next. */
   leader?: ManagerAddress | undefined;
-  /** `leader` is really a follower that relays the session to the leader that was just contacted. */
+  /**
+   * True if the leader redirected this node to a follower that will relay the session. The `leader` field then holds
+   * that follower.
+   */
   isSentToRelay?: boolean;
-  /** The session was relayed, and the same relay can connect it to the next leader. */
+  /** True if a follower was relaying the session, and the node can use the same follower to reach the next leader. */
   keepsRelay?: boolean;
   wasConnected: boolean;
 };
@@ -22,7 +25,10 @@ export function causeOf(error: ClusterError): EndCause {
   return { reason: error.message, error, leader: redirectTarget(error) };
 }
 
-/** Whether the managers are reachable and refuse this node. Released managers say so only in the message. */
+/**
+ * Returns true if the managers are reachable but refuse this node. Older managers send no reason code, so the message
+ * text is checked too.
+ */
 export function isRejection({ reason, error }: EndCause): boolean {
   return (
     hasReason(error, "node-rejected") ||

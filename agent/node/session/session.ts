@@ -3,9 +3,10 @@
  * for as long as the node runs; leader-search.ts chooses the manager, and attempt.ts runs one session.
  *
  * Invariants:
- * 1. There is at most one session. It starts with a complete assignment set, then consecutive generations. A gap,
- *    a generation that never arrives (heartbeat responses name the last one sent) or an unanswered heartbeat ends the
- *    session. Assignments shared by all nodes are sent as a delta from the previous session (assignment-cache.ts).
+ * 1. There is at most one session. It starts with a complete assignment set, followed by consecutively numbered
+ *    updates. The session ends if an update is skipped or never arrives (heartbeat responses carry the last number
+ *    sent), or if a heartbeat is not answered. Assignments shared by all nodes are sent as a delta from the previous
+ *    session (assignment-cache.ts).
  * 2. Losing the leader loses no state: statuses are queued while disconnected (status-report.ts). The queue is bounded,
  *    but the reconciler reports every status again in a new session.
  */
@@ -37,7 +38,10 @@ export type SessionDeps = {
   /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   connect(addr: string): Promise<RpcConnection>;
-  /** Called for every attempt. A failure is retried. */
+  /**
+   * Returns the node's description for the leader. It is called for every connection attempt, and the attempt is
+   * retried if it fails.
+   */
   description(): Promise<NodeDescription>;
   dataPathAddr: string;
   /** The address at which other managers would dial this node if it were a manager. */
@@ -47,17 +51,23 @@ export type SessionDeps = {
    * them.
    */
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
-  /** Decodes an update shared by all nodes. @default unpackUpdate */
+  /** Decodes an assignment update that the leader broadcast to all nodes. @default unpackUpdate */
   unpack?(step: Uint8Array): SharedUpdate | undefined;
   /** Called when the leader's list of managers changes. */
   onManagers(managers: ManagerAddress[]): void;
-  /** Called with the Raft membership from each response of the leader that includes it. */
+  /** Called with the list of Raft members whenever a response from the leader includes that list. */
   onNamed?(managers: NamedManagers): void;
-  /** Whether a follower may relay the session. False on managers, which know the leader themselves. */
+  /**
+   * True if the session may go through a follower that relays it to the leader. False on managers, which always connect
+   * directly.
+   */
   readonly mayBeRelayed?: boolean;
   /** Called with the cluster's feature level when a session opens. */
   onLevel?(level: number): void;
-  /** Called when the state or the disconnect reason changes. `isRejected`: the managers refuse this node. */
+  /**
+   * Called when the connection state or the disconnect reason changes. `isRejected` is true if the managers refuse this
+   * node.
+   */
   onState(state: SessionState, reason: string | undefined, isRejected: boolean): void;
   /** Called when the leader rejects a status as malformed. The status is dropped. */
   onStatusRefused?(taskId: string, reason: string): void;
@@ -67,16 +77,16 @@ export type SessionDeps = {
 export type Session = {
   close(): void;
   /**
-   * Queues statuses, which are sent in batches within 50 ms and retried until acknowledged. `areAll` means that every
-   * task's status has now been queued in this session.
+   * Queues task statuses, which are sent in batches within 50 ms and retried until acknowledged. Pass `areAll` as true
+   * once the status of every task has been queued in this session.
    */
   reportStatuses(statuses: StatusReport[], areAll?: boolean): void;
   isConnected(): boolean;
   /** Returns the session's connection, for other requests to the leader. */
   connection(): RpcConnection | undefined;
   /**
-   * Reports the leader according to this node's own Raft member, and moves the session there immediately. Otherwise a
-   * partitioned leader would be noticed only through heartbeat timeouts.
+   * Tells the session which manager is the leader according to the local Raft state, and reconnects there immediately.
+   * Without this, a partitioned leader would be noticed only through heartbeat timeouts.
    */
   leaderIs(leader: ManagerAddress): void;
   /** Reopens the session with the same manager, in order to send the new `description()`. */
@@ -92,7 +102,7 @@ export function startSession(ports: SessionDeps): Session {
   let isClosed = false;
   /** The connection of the attempt in progress. */
   let dialed: RpcConnection | undefined;
-  /** A leader named by `leaderIs` that no attempt has tried yet. */
+  /** A leader that was reported through `leaderIs`, but that no connection attempt has tried yet. */
   let hinted: ManagerAddress | undefined;
   let descriptionChanges = 0;
   const cache = createAssignmentCache();
@@ -139,7 +149,7 @@ export function startSession(ports: SessionDeps): Session {
     dialed = connection;
     const attempt = attemptOn(connection, target);
     try {
-      // Each of these may have happened during the dial.
+      // While dialing, the session may have been closed, or the node's description or the leader may have changed.
       if (isClosed) attempt.end({ reason: CLOSED });
       else if (descriptionChanges !== changesSeen) {
         attempt.end({ reason: DESCRIPTION_CHANGED, leader: target });
@@ -203,14 +213,15 @@ export function startSession(ports: SessionDeps): Session {
       if (dialed?.peer.nodeId === leader.nodeId) return;
       hinted = leader;
       if (current) current.end({ reason: LEADER_CHANGED, leader });
-      // The attempt in progress may be waiting for a manager that is partitioned away.
+      // Abort the connection attempt in progress, which may be waiting for a manager that is cut off by a network
+      // partition.
       else if (dialed) dialed.close();
       else backOff.wake();
     },
     descriptionChanged: () => {
       descriptionChanges += 1;
       if (current) current.end({ reason: DESCRIPTION_CHANGED, leader: current.manager });
-      // The attempt in progress may have sent the old description.
+      // Abort the connection attempt in progress, which may already have sent the old description.
       else dialed?.close();
     },
     waitConnected: async (timeoutMs) => {
@@ -255,7 +266,10 @@ function createSleep() {
   };
 }
 
-/** Reports each state change once, and wakes the callers that wait for a session. */
+/**
+ * Calls `onState` when the session's state changes, skipping repeats, and wakes the callers that wait for a session to
+ * open.
+ */
 function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
   let told: { state: SessionState; reason: string | undefined } = {
     state: "disconnected",

@@ -27,7 +27,7 @@ export async function sendShutdownNotice(options: {
   if (managers.length === 0) return;
   const ask = createAskManagers({ pool: () => pool, isStopping: () => false });
   try {
-    // Older leaders do not know upgrades, so send a restart with an extra flag.
+    // Report an upgrade as a restart with an extra flag, because older leaders do not know the "upgrades" reason.
     const word =
       farewell === "upgrades" ? { farewell: "restarts" as const, isUpgrade: true } : { farewell };
     await ask("farewell", word, NOTICE_TIMEOUT_MS, managers);
@@ -38,8 +38,8 @@ export async function sendShutdownNotice(options: {
 }
 
 /**
- * Asks systemd whether the host is shutting down, which also stops the containers. Without systemd, a restart is
- * assumed.
+ * Determines why the agent is stopping by asking systemd whether the host is shutting down, in which case the
+ * containers stop too. Without systemd, an agent restart is assumed.
  */
 export async function reasonToStop(): Promise<ShutdownReason> {
   const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });

@@ -12,8 +12,8 @@ const REPORT_BATCH_MAX = 500;
 const REPORT_TIMEOUT_MS = 15_000;
 const REPORT_RETRY_MS = 500;
 /**
- * Maximum number of queued statuses. On overflow the oldest are dropped, and the session restarts to report them all
- * again.
+ * Maximum number of queued task statuses. On overflow the oldest are dropped and the session is restarted, which makes
+ * the reconciler report every task again.
  */
 const STATUSES_MAX = 10_000;
 
@@ -25,7 +25,7 @@ export type ReportedSession = {
 };
 
 export type StatusReports = {
-  /** Queues statuses. `areAll` means that every task's status has now been queued in this session. */
+  /** Queues task statuses. Pass `areAll` as true once the status of every task has been queued in this session. */
   add(statuses: readonly StatusReport[], areAll: boolean): void;
   /** Sends the queued statuses over a newly opened session. */
   begin(): void;
@@ -44,7 +44,10 @@ export function createStatusReports<S extends ReportedSession>(ports: {
   crash(error: unknown): void;
 }): StatusReports {
   const waiting = new Map<string, TaskStatus>();
-  /** The session that must be sent `hasToldAll` with the last queued status. */
+  /**
+   * The session in which every task's status has been queued, but the leader has not been told so yet. The report that
+   * empties the queue tells it, through the `hasToldAll` flag.
+   */
   let toldAllTo: S | undefined;
   let timer: Timer | undefined;
   let isReporting = false;
@@ -89,7 +92,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     plan(waiting.size >= REPORT_BATCH_MAX ? delayMs : Math.max(delayMs, REPORT_DELAY_MS));
   };
 
-  /** Removes the batch from the queue, keeping statuses that were replaced meanwhile. */
+  /** Removes a batch of statuses from the queue. A task whose status has been replaced by a newer one stays queued. */
   const forget = (batch: readonly [string, TaskStatus][]) => {
     for (const [taskId, status] of batch) {
       if (waiting.get(taskId) === status) waiting.delete(taskId);
