@@ -1,6 +1,6 @@
 /**
- * The app that serves the cluster's part of the Docker API and /shoal/v1. Requests for the engine never arrive here,
- * because the proxy sends them on directly.
+ * The HTTP app that serves the Swarm endpoints of the Docker API, and /shoal/v1. Requests that only concern the local
+ * Docker Engine never arrive here, because the API proxy sends them straight to the engine.
  */
 import type { Hono } from "hono";
 import type { ApiDeps } from "../node/lifecycle/node-api.ts";

@@ -1,6 +1,6 @@
 /**
- * The app that an agent starts with. It serves a few routes itself and loads the full app (app.ts) on the first request
- * for any other route. The full app takes several megabytes, and most workers never need it.
+ * The HTTP app that the agent uses from startup. It serves a few routes itself, and loads the full app (app.ts) on the
+ * first request for any other route. The full app uses several megabytes of memory, and most workers never need it.
  */
 import type { ApiDeps } from "../node/lifecycle/node-api.ts";
 import type { HostUpgrade } from "../upgrade/host-upgrade.ts";
@@ -12,7 +12,7 @@ export type App = { fetch(request: Request): Response | Promise<Response> };
 
 const STARTUP_ROOTS = new Set(STARTUP_ROUTES.map(({ path }) => rootOf(path)));
 
-/** Creates an app that responds exactly as the full app does. */
+/** Creates the lazily loading app. Its responses are identical to those of the full app. */
 export function createFirstApp(ports: ApiDeps, upgrade?: HostUpgrade): App {
   const context = createContext(ports, upgrade);
   const startup = createRouter(context, STARTUP_ROUTES);

@@ -4,7 +4,10 @@ import http from "node:http";
 import { HEAD_BYTES_MAX } from "../../net/http/framing.ts";
 import type { App } from "./first-app.ts";
 
-/** Size limit of a backup that is restored. A backup is the compressed cluster state: a few kilobytes per service. */
+/**
+ * The request body limit, sized for uploading a backup to restore. A backup is the compressed cluster state, and takes
+ * a few kilobytes per service.
+ */
 const BACKUP_BYTES_MAX = 1024 * 1024 * 1024;
 
 /**
@@ -17,8 +20,9 @@ export function serveApp(app: App, innerSocketPath: string): Bun.Server<undefine
   const server = Bun.serve({
     unix: innerSocketPath,
     maxRequestBodySize: BACKUP_BYTES_MAX,
-    // Joining or leaving a cluster can exceed Bun's 10 s idle timeout. A per-request `server.timeout` has no effect on
-    // requests without a body. The cast is needed because Bun's types allow this option only for TCP.
+    // Disable Bun's 10 s idle timeout, because joining or leaving a cluster can take longer. Setting it per request
+    // with `server.timeout` has no effect on requests without a body. The cast is needed because Bun's types allow this
+    // option only for TCP.
     ...({ idleTimeout: 0 } as object),
     fetch: (request) => app.fetch(request),
   });

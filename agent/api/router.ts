@@ -24,7 +24,7 @@ import type { ServedRoute } from "./routes/route.ts";
 
 /** Default request body limit. It leaves headroom above the 4 MiB that a stored spec may have. */
 const BODY_BYTES_MAX = 5 * 1024 * 1024;
-/** Only managers serve the paths below these roots and prefixes. */
+/** Only managers serve the paths that start with these segments or prefixes. */
 const MANAGER_ROOTS = new Set(["nodes", "services", "tasks", "secrets", "configs"]);
 const MANAGER_PREFIXES = ["/shoal/v1/stacks", "/shoal/v1/services"];
 
@@ -65,7 +65,8 @@ export function createRouter(
       c.header("Docker-Experimental", String(known.Experimental ?? false));
     }
     c.header("Ostype", "linux");
-    // The engine handles these requests, and may support older API versions than the cluster routes do.
+    // Skip the version check for container reads and volume creation. The engine handles them, and may support older
+    // API versions than shoal does.
     const isEngines = isContainerRead(c.req.method, c.req.url) || path === "/volumes/create";
     if (version !== undefined && known && !path.startsWith("/shoal/") && !isEngines) {
       checkVersion(version, known.ApiVersion);
@@ -80,7 +81,8 @@ export function createRouter(
 
   app.use(limitBodies(routes));
 
-  // Report "not a manager" before any other error in the request. `read` throws that error on such nodes.
+  // On a node that is not a manager, reject manager-only paths before any other validation. `ports.read` throws the
+  // "not a manager" error there.
   app.use(async (c, next) => {
     const local = ports.localNode();
     const { path } = splitVersion(c.req.url);

@@ -31,7 +31,7 @@ const RELOAD_PERIOD_MS = 60_000;
 /** Maximum number of client addresses whose rejection is logged per reload period. */
 const LOGGED_ADDRESSES_MAX = 1_000;
 const EXPIRY_WARNING_PERIOD_MS = 86_400_000;
-/** Idle time before TCP keepalive probes start. A vanished client is detected within a few minutes. */
+/** The idle time before TCP keepalive probes start. The probes detect a dead client within a few minutes. */
 const KEEP_ALIVE_MS = 30_000;
 
 /** Paths of PEM files, as in dockerd's options of the same names. */
@@ -43,7 +43,7 @@ export type TlsListenerOptions = ApiListen & {
   upstreams: ProxyUpstreams;
   /** Dependencies for enforcing roles on container requests (authz/enforce.ts). */
   limits?: EnforcerDeps;
-  /** Receives log messages about rejected clients and unusable certificate files. */
+  /** Called with a message to log when a client is rejected or a certificate file is unusable. */
   onProblem?: (message: string) => void;
   reloadPeriodMs?: number;
 };
@@ -137,7 +137,8 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
       socket,
       setTimeout(() => socket.destroy(), HANDSHAKE_TIMEOUT_MS),
     );
-    // An unhandled socket error before the proxy takes over would crash the process.
+    // Handle socket errors from the start. The proxy adds its own handler only later, and an unhandled error would
+    // crash the process.
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       sockets.delete(socket);
@@ -164,7 +165,7 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     { ...context.options, allowHalfOpen: true, handshakeTimeout: HANDSHAKE_TIMEOUT_MS },
     onSecure,
   );
-  // In Bun this is the TLSSocket itself, before its handshake.
+  // In Bun, the "connection" event already delivers the TLSSocket, before its handshake has completed.
   server.on("connection", (socket) => onSocket(socket as TLSSocket));
   server.on("tlsClientError", (_error, socket) => socket?.destroy());
   await new Promise<void>((resolve, reject) => {
@@ -262,7 +263,10 @@ export function superviseTlsListener(
   };
 }
 
-/** Reads and validates the certificate files. Compare `key` to detect changes. */
+/**
+ * Reads and validates the certificate files. The result's `key` field is their concatenated contents, which callers
+ * compare to detect changes.
+ */
 function readContext(files: ApiTlsFiles) {
   const read = (option: keyof ApiTlsFiles) => {
     try {
@@ -304,15 +308,16 @@ function readContext(files: ApiTlsFiles) {
       ca: authorities.map((authority) => authority.toString()),
       minVersion: "TLSv1.2" as const,
       requestCert: true,
-      // `rejectionReasonOf` verifies clients instead, because the TLS library would also trust the system's CAs.
+      // Clients are verified by `rejectionReasonOf` instead, because the TLS library would also accept certificates
+      // from the system's CAs.
       rejectUnauthorized: false,
     },
   };
 }
 
 /**
- * Returns the earlier expiry of the server certificate and the CA. With several CAs the latest counts, because the
- * others are being replaced.
+ * Returns the expiry of the server certificate or of the CA, whichever comes first. If the CA file has several
+ * certificates, only the one that expires last counts, because the others are being phased out.
  */
 function earliestExpiry(
   files: ApiTlsFiles,

@@ -8,7 +8,10 @@ import { fetchEngine } from "./transport.ts";
 /** The newest API version that the tests have run against (Docker Engine 28.5). */
 export const ENGINE_API_TESTED = "1.51";
 
-/** How long the negotiated version is cached. An engine cannot restart with another version this quickly. */
+/**
+ * How long the negotiated version is cached. The time is too short for the engine to restart with a different version
+ * unnoticed.
+ */
 const CACHE_MS = 1_000;
 const PING_TIMEOUT_MS = 10_000;
 

@@ -11,7 +11,10 @@ export type { EngineRequest };
 
 /** How long the response to GET /version is cached, and so how soon an engine upgrade is noticed. */
 const VERSION_AGE_MS_MAX = 30_000;
-/** Short, because every API response includes the engine's version and must not hang while the engine does. */
+/**
+ * The timeout for GET /version. It is short because every shoal API response includes the engine's version, and must
+ * not hang when the engine hangs.
+ */
 const VERSION_TIMEOUT_MS = 2_000;
 const VERSION_RETRY_MS = 5_000;
 
@@ -26,7 +29,10 @@ const versionSchema = z.looseObject({
 });
 export type EngineVersion = z.infer<typeof versionSchema>;
 
-/** Every method throws ClusterError `unavailable` when the engine cannot be reached or times out. */
+/**
+ * A client for the local Docker Engine. Every method throws ClusterError `unavailable` if the engine cannot be reached
+ * or times out.
+ */
 export type Engine = {
   /** Sends a request. `path` starts with a slash; unless it has an API version, the negotiated version is added. */
   request(path: string, request?: EngineRequest): Promise<Response>;

@@ -8,7 +8,10 @@ import { apiPrefix } from "./api-version.ts";
 import { engineRejected } from "./errors.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
-/** A timer with a longer delay fires immediately, and a stop grace period can be arbitrarily long. */
+/**
+ * The longest delay that setTimeout supports; with a longer one it fires immediately. Timeouts are capped at this
+ * value, because a stop grace period can be arbitrarily long.
+ */
 const TIMER_MS_MAX = 2 ** 31 - 1;
 /** Errors that an engine returns while it shuts down. They do not mean that the container failed. */
 const SHUTTING_DOWN =
@@ -34,7 +37,10 @@ export function connectEngine(socketPath: string): Dockerode {
   return engine;
 }
 
-/** Hides DOCKER_HOST and related variables, which docker-modem would prefer to the socket path that it is given. */
+/**
+ * Runs `make` with the DOCKER_* environment variables removed, because docker-modem would prefer DOCKER_HOST to the
+ * socket path that it is given.
+ */
 function withoutDockerVariables<T>(make: () => T): T {
   const saved = Object.entries(process.env).filter(([name]) => name.startsWith("DOCKER_"));
   for (const [name] of saved) delete process.env[name];
@@ -46,8 +52,8 @@ function withoutDockerVariables<T>(make: () => T): T {
 }
 
 /**
- * Separates a request's body from its query. By default dockerode also copies the body into the URL, whose length is
- * limited. The cast is needed because dockerode's types lack this form and some API fields.
+ * Wraps dockerode options so that `body` is sent only as the request body. By default dockerode also copies it into the
+ * URL, whose length is limited. The cast is needed because dockerode's types lack this form and some API fields.
  */
 export function asBody<T>(body: object, query: Record<string, string> = {}): T {
   return { _query: query, _body: body } as T;
@@ -90,7 +96,10 @@ export async function call<T>(
   }
 }
 
-/** Maps a failed pull. For a pull, status 503 means that the registry is unavailable, not the engine. */
+/**
+ * Converts the error of a failed image pull to a ClusterError. Unlike for other calls, status 503 here means that the
+ * registry is unavailable, not the engine.
+ */
 export function pullError(error: unknown): ClusterError {
   const { statusCode } = error as ModemError;
   const message = messageOf(error);
@@ -98,12 +107,13 @@ export function pullError(error: unknown): ClusterError {
   return engineRejected(statusCode, message, error);
 }
 
-/** docker-modem throws plain Errors with these extra properties. */
+/** An error from docker-modem, which is a plain Error with these extra properties. */
 type ModemError = { statusCode?: number; json?: { message?: string }; message?: string };
 
 function messageOf(error: unknown): string {
   const { json, message } = error as ModemError;
-  // dockerode does not parse the body of a streaming response. The message is `(HTTP code 404) unexpected - <text>`.
+  // For streaming calls, dockerode does not parse the error body and reports `(HTTP code 404) unexpected - <text>`.
+  // Extract the text.
   const plain = message?.replace(/^\(HTTP code \d+\) .*? - /, "").trim();
   return json?.message ?? plain ?? String(error);
 }

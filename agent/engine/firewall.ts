@@ -1,13 +1,17 @@
 /**
- * Detects Docker Engine's nftables firewall backend, which drops mesh traffic to containers. That backend uses its own
- * base chains, so shoal cannot accept the traffic as it does with a rule in DOCKER-USER.
+ * Detects Docker Engine's nftables firewall backend, which drops overlay traffic from other nodes to local containers.
+ * With iptables, shoal allows that traffic with a rule in DOCKER-USER. The nftables backend uses its own base chains,
+ * where no such rule is possible.
  */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
 import { createEngine } from "./client.ts";
 
-/** Source: moby, libnetwork/drivers/bridge/internal/nftabler. */
+/**
+ * Matches the engine's table in the output of `nft list tables`. Source: moby,
+ * libnetwork/drivers/bridge/internal/nftabler.
+ */
 const ENGINE_TABLE = /^table ip6? docker-bridges$/m;
 export const FIREWALL_REMEDY =
   'set "firewall-backend": "iptables" in /etc/docker/daemon.json, then: systemctl restart docker';
@@ -18,13 +22,19 @@ const infoSchema = z.looseObject({
   FirewallBackend: z.looseObject({ Driver: z.string().nullish() }).nullish(),
 });
 
-/** Checks for the engine's nftables table. With `"iptables": false` the backend is selected but installs no rules. */
+/**
+ * Returns true if the engine has created its nftables table. The table is absent if the engine runs with `"iptables":
+ * false`, even when the nftables backend is selected.
+ */
 export async function hasEngineTable(run: RunCommand = commandRunner()): Promise<boolean> {
   const { stdout } = await run(["nft", "list", "tables"]);
   return ENGINE_TABLE.test(stdout);
 }
 
-/** Returns the problem and its fix for the engine's /info response, or undefined if the backend is compatible. */
+/**
+ * Checks the firewall backend in the engine's /info response. Returns a description of the problem and its fix, or
+ * undefined if the backend is compatible.
+ */
 export async function firewallProblem(
   info: unknown,
   run?: RunCommand,
@@ -43,7 +53,7 @@ export async function checkEngineFirewall(engineSocket: string): Promise<void> {
   try {
     info = await createEngine(engineSocket).getJson("/info");
   } catch (error) {
-    // The engine may start later, and `docker info` then reports the problem.
+    // Skip the check if the engine is down. Once it has started, `docker info` reports any firewall problem.
     if (error instanceof ClusterError) return;
     throw error;
   }

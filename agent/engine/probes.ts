@@ -1,6 +1,7 @@
 /**
- * Engine queries that have a short timeout and never reject. They skip version negotiation, which would add a request
- * with its own timeout. The DNS thread imports this file, so it must not import packages.
+ * Engine queries that have a short timeout and never throw. They skip API version negotiation, which would add a
+ * request with its own timeout. This file must not import npm packages, because the DNS server's worker thread loads
+ * it.
  */
 import { reasonOf } from "../../core/errors.ts";
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
@@ -8,7 +9,10 @@ import { fetchEngine } from "./transport.ts";
 
 const PING_TIMEOUT_MS = 5_000;
 const EXISTS_TIMEOUT_MS = 5_000;
-/** Short, because the engine does not respond to an inspection until the container has finished starting. */
+/**
+ * The timeout for looking up a container's network namespace. It is short because the engine blocks the inspection of a
+ * container until the container has finished starting.
+ */
 const NAMESPACE_TIMEOUT_MS = 3_000;
 
 /** Returns the reason why the engine is unavailable, or `undefined` if it responds. */
@@ -20,7 +24,7 @@ export async function pingEngine(socketPath: string): Promise<EngineOutage | und
     await response.arrayBuffer();
     return undefined;
   } catch (error) {
-    // Prefer the error code: the message of a failed fetch is about URLs, and would mislead.
+    // Prefer the error code. The message of a failed fetch talks about URLs, which is misleading for a Unix socket.
     const cause = (error as NodeJS.ErrnoException).code ?? reasonOf(error);
     return signal.aborted
       ? { reason: "unresponsive", detail: `no response on unix://${socketPath}` }

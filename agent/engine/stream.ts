@@ -27,7 +27,10 @@ export type EngineStreamOptions = {
   socketPath: string;
   /** The request's path and query. */
   target: string;
-  /** Sends a client's request with the API version that the client chose, instead of the negotiated version. */
+  /**
+   * True if the request is made on behalf of an API client. It then keeps the client's API version, instead of getting
+   * the negotiated version.
+   */
   isProxied?: boolean;
   headers?: Record<string, string>;
   /** The timeout for the response headers. */

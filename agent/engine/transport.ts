@@ -6,7 +6,7 @@ export type EngineRequest = {
   method?: "GET" | "HEAD" | "POST" | "DELETE";
   body?: string;
   headers?: Record<string, string>;
-  /** Also limits the time to read the response body. Defaults to 20 s. */
+  /** The timeout for the whole request, including reading the response body. Defaults to 20 s. */
   timeoutMs?: number;
   /** Cancels the request. A request with a signal has no timeout. */
   signal?: AbortSignal;
@@ -14,7 +14,7 @@ export type EngineRequest = {
   isFreshConnection?: boolean;
 };
 
-/** `path` starts with a slash and is sent unchanged. Rejects with the errors of `fetch`. */
+/** Sends the request. `path` starts with a slash and is used unchanged. Errors from `fetch` are passed through. */
 export function fetchEngine(
   socketPath: string,
   path: string,
@@ -22,14 +22,14 @@ export function fetchEngine(
 ): Promise<Response> {
   return fetch(`http://engine${path}`, {
     unix: socketPath,
-    // Bun would follow a redirect over TCP, to a host named "engine".
+    // Do not follow redirects. Bun would follow them over TCP, to the placeholder host name "engine".
     redirect: "manual",
     method: request.method ?? "GET",
     headers: request.headers ?? {},
     ...(request.body === undefined ? {} : { body: request.body }),
     ...(request.isFreshConnection ? { keepalive: false } : {}),
     signal: request.signal ?? AbortSignal.timeout(request.timeoutMs ?? REQUEST_TIMEOUT_MS),
-    // Bun's own idle timeout would abort a pull that waits for a slow registry.
+    // Disable Bun's own idle timeout, which would abort an image pull that is waiting for a slow registry.
     timeout: false,
   });
 }

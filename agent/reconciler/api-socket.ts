@@ -1,6 +1,7 @@
 /**
- * Gives the cluster API socket to services that mount the Docker socket, so that they see the cluster as they would on
- * a Swarm manager. Only the container's mounts are rewritten. The spec is unchanged, so no task is replaced.
+ * Mounts shoal's API socket into containers whose service mounts the Docker socket, so that they can use the cluster
+ * API as they would on a Swarm manager. Only the container's mounts are rewritten. The service spec is unchanged, so no
+ * task is replaced.
  */
 import { basename, dirname, join, normalize } from "node:path";
 import type { HostConfig } from "./container-spec.ts";
@@ -10,9 +11,7 @@ export type ApiSockets = {
   engine: string;
   /** The path of the agent's API socket for clients on the host. */
   agent: string;
-  /**
-   * The path that is mounted into containers: another name for the agent's socket, kept available for new containers.
-   */
+  /** The path that is mounted into containers. It is a hard link to the agent's socket. */
   shared: string;
 };
 
@@ -27,12 +26,16 @@ export function sharedSocketOf(agent: string): string {
 
 /** The conventional path of the Docker socket, recognized even if the engine is configured to use another. */
 const USUAL = "/run/docker.sock";
-/** With these propagation modes, a socket mounted inside the container's directory would also appear on the host. */
+/**
+ * The mount propagation modes that propagate to the host. With these, mounting shoal's socket inside a bind-mounted
+ * directory would also replace the host's socket.
+ */
 const TO_HOST = new Set(["shared", "rshared"]);
 
 /**
- * Redirects bind mounts of the Docker socket to the cluster socket. If the socket's directory is mounted instead, which
- * users do to survive engine restarts, mounts the cluster socket over the file inside it.
+ * Redirects bind mounts of the Docker socket to shoal's API socket. Some users mount the socket's parent directory
+ * instead, to survive engine restarts. In that case, shoal's socket is mounted over the Docker socket inside that
+ * directory.
  */
 export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
   const files = new Set([USUAL, sockets.engine, sockets.agent].map(canonical));

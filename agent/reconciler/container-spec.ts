@@ -1,16 +1,17 @@
 /**
  * Builds everything needed to create a task's container: the create request, the networks to connect before the start,
- * the secret and config files, and the volumes to create first. A "leg" is one of the container's network attachments.
+ * the secret and config files, and the volumes to create first. In this file, a "leg" is one of the container's network
+ * attachments.
  *
  * Rules that are easy to break:
  * 1. Every overlay attachment has a static address, because the engine's IPAM knows nothing of VIPs or remote tasks.
  * 2. Overlay attachments have no aliases, and a container is never named after its service. Otherwise the engine's
- *    embedded DNS would resolve the service name to one local container. Local-driver networks do use aliases, because
- *    they have no other service discovery.
- * 3. The only DNS server is the gateway of the default network, where shoal's DNS server listens. A second server would
- *    be queried while the agent is down, and would return NXDOMAIN for service names.
+ *    embedded DNS would resolve the service name to one local container. Networks with a local driver, such as macvlan,
+ *    do use aliases, because they have no other service discovery.
+ * 3. The container's only DNS server is the gateway of its default network, where shoal's DNS server listens. A second
+ *    server would be queried while the agent is down, and would return NXDOMAIN for service names.
  * 4. The default network is the one that libnetwork chooses for the default route (compareDefaultRoutePriority).
- * 5. The engine never restarts a task's container, because a task is a single attempt.
+ * 5. The engine never restarts a task's container, because a failed task is replaced by a new task.
  *
  * Source of the mapping: moby daemon/cluster/executor/container/container.go.
  */
@@ -123,12 +124,14 @@ export type ContainerPlan = {
   name: string;
   body: ContainerBody;
   /**
-   * The container's cluster networks. Only the first is in `body`, as engines before 25 accept only one at creation.
+   * The container's network attachments. Only the first is part of the create request (`body`), because engines before
+   * version 25 accept only one network at creation.
    */
   legs: { networkId: string; dockerNetwork: string; endpoint: EndpointConfig }[];
   files: TaskFile[];
   /**
-   * Named volumes with a driver or labels. They are created first, because container creation ignores those settings.
+   * The named volumes that have a driver or labels. They are created before the container, because container creation
+   * ignores those settings.
    */
   volumes: VolumeBody[];
 };
@@ -136,7 +139,9 @@ export type ContainerPlan = {
 export type ContainerInput = {
   task: Task;
   settings: Pick<NodeSettings, "nodeId" | "clusterId" | "hostname">;
-  /** An unknown `engineVersion` is assumed to support every option. */
+  /**
+   * Describes this node and its engine. If `engineVersion` is absent, the engine is assumed to support every option.
+   */
   platform: {
     architecture: string;
     os: string;
@@ -151,16 +156,19 @@ export type ContainerInput = {
   dockerNetworkName(network: Network): string;
   /** The directory that holds this task's files. */
   filesDir: string;
-  /** If absent, bind mounts of the Docker socket are not redirected. */
+  /**
+   * The socket paths used to redirect bind mounts of the Docker socket to shoal's API socket. If absent, mounts are not
+   * redirected.
+   */
   sockets?: ApiSockets;
-  /** If absent, the container inherits no DNS search domains or options. */
+  /** The engine's default DNS settings. If absent, the container inherits no DNS search domains or options. */
   engineDns?: EngineDns;
 };
 
 /**
- * Returns the plan for creating a task's container.
- * @throws {ClusterError} failed-precondition, which is retryable, when a network, address, secret or config has not
- * arrived yet; invalid-argument when this node cannot run the spec.
+ * Returns the create request, networks, files and volumes for a task's container.
+ * @throws {ClusterError} failed-precondition, which is retryable, if this node has not yet received a network, address,
+ * secret or config; invalid-argument if this node cannot run the spec.
  */
 export function containerPlan(input: ContainerInput): ContainerPlan {
   const { task, settings } = input;
@@ -265,14 +273,17 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
 }
 
 /**
- * The command `[""]` clears the image's entrypoint. The engine gets `[]` for it, because with `[""]` it would also drop
- * the image's default command.
+ * Returns the container's Entrypoint. In a service spec, the command `[""]` means "clear the image's entrypoint". It is
+ * sent to the engine as `[]`, because `[""]` would also clear the image's default command.
  */
 function entrypointOf({ Command }: ContainerSpec): string[] | undefined {
   return Command?.length === 1 && Command[0] === "" ? [] : nonEmpty(Command);
 }
 
-/** Returns the slot name as the hostname of a stateful task, unless the container shares the host's UTS namespace. */
+/**
+ * Returns the default hostname for a task of a stateful service, which is derived from its slot. Returns undefined for
+ * other tasks, and if the container shares the host's UTS namespace.
+ */
 function ownHostname(task: Task): string | undefined {
   return task.spec.ContainerSpec.EngineOptions?.UTSMode === "host" ? undefined : slotNameOf(task);
 }
@@ -332,17 +343,22 @@ function networkLegs(input: ContainerInput): Leg[] {
       },
     });
   }
-  // Put the default network first (rule 4), so that the plan does not depend on the order of the attachments.
+  // Sort the network that provides the default route first, so that the result does not depend on the order of the
+  // networks in the spec.
   legs.sort((a, b) => compareDefaultRoutePriority(a.network, b.network));
   return withDefaultRoute(input, legs);
 }
 
-/** The first engine version with GwPriority, which stops a dual-stack network from taking over the default route. */
+/**
+ * The first engine version that supports GwPriority. Shoal sets that option so that a dual-stack network cannot take
+ * over the container's default route.
+ */
 const GW_PRIORITY_ENGINE = 28;
 
 /**
- * Chooses the network for the default route. A task with ingress ports must reply through an overlay network. Engines
- * without GwPriority choose by name, so the task is rejected if a local-driver network would win.
+ * Selects the network that provides the container's default route. A task that publishes ingress ports must send its
+ * replies through an overlay network. Engines without GwPriority pick the first network in name order, so on those
+ * engines the task is rejected if that is a local-driver network such as macvlan.
  */
 function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
   const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");
@@ -472,8 +488,9 @@ const MOUNT_OPTIONS_SINCE: readonly [part: string, option: string, sinceEngine: 
 ];
 
 /**
- * Checks the mounts against the engine's version. Engines before 23 lack CreateMountpoint, so such a mount becomes an
- * entry in Binds, which always creates a missing source.
+ * Checks that the engine's version supports the mounts, and splits them into HostConfig.Mounts and HostConfig.Binds.
+ * Engines before version 23 lack the CreateMountpoint option, so a mount that uses it goes into Binds, which always
+ * creates a missing source.
  */
 function splitMounts(given: Record<string, unknown>[], engineVersion: string | undefined) {
   const binds: string[] = [];
@@ -498,7 +515,8 @@ function splitMounts(given: Record<string, unknown>[], engineVersion: string | u
 }
 
 /**
- * The engine's MemorySwap is memory plus swap. Source: moby daemon/cluster/executor/container/container.go, resources.
+ * Converts the spec's swap settings to the engine's, where MemorySwap is memory plus swap. Source: moby
+ * daemon/cluster/executor/container/container.go, resources.
  */
 function swapLimits(resources: TaskSpec["Resources"]): Partial<HostConfig> {
   const swapBytes = resources?.SwapBytes;
@@ -556,7 +574,7 @@ function taskFiles(
     ...(spec.Configs ?? []).map((reference) => fileReference(reference, "Config", input.configs)),
   ].filter((reference) => reference !== undefined);
   return references.map((reference, index) => ({
-    // Generate the name, because targets can contain slashes or share a base name.
+    // Number the files instead of naming them after their targets, which can contain slashes or share a base name.
     name: `${reference.kind.toLowerCase()}-${index}`,
     target: reference.target,
     content: reference.isTemplate
@@ -575,7 +593,10 @@ function taskFiles(
 
 type FileReference = NonNullable<ReturnType<typeof fileReference>>;
 
-/** Returns the template context for a secret or config, which adds the functions `secret`, `config` and `env`. */
+/**
+ * Returns the context for expanding a templated secret or config. It adds the template functions `secret`, `config` and
+ * `env`.
+ */
 function payloadContext(
   self: FileReference,
   task: { context: TemplateContext; references: readonly FileReference[]; env: readonly string[] },
@@ -584,7 +605,7 @@ function payloadContext(
   const other = (kind: FileReference["kind"], target: string): string => {
     const found = task.references.find((one) => one.kind === kind && one.fileName === target);
     if (found) return new TextDecoder().decode(found.data);
-    // Do not name the target in the error, because it is part of the payload.
+    // Leave the requested target out of the error, because it comes from the template's contents, which may be secret.
     throw new ClusterError(
       "invalid-argument",
       `Cannot expand template in ${payloadOf}: it refers to a ${kind.toLowerCase()} that this task does not have`,
@@ -636,7 +657,10 @@ function fileReference(
   };
 }
 
-/** Source: moby daemon/cluster/executor/container/container.go securityOpts. */
+/**
+ * Converts the spec's Privileges to HostConfig.SecurityOpt entries. Source: moby
+ * daemon/cluster/executor/container/container.go securityOpts.
+ */
 function securityOptions(privileges: ContainerSpec["Privileges"]): string[] {
   const options: string[] = [];
   const credential = recordOf(privileges?.["CredentialSpec"]);

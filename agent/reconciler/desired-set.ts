@@ -11,7 +11,10 @@ export type DesiredSet = {
   now(): DesiredNodeState;
   /** Maps the attachment IDs of this node's standalone containers to their networks (core/objects/attachment.ts). */
   attachedNetworks(): ReadonlyMap<string, NetworkId>;
-  /** Applies a change. Returns false, skipping the synced write, if the change does not affect this node. */
+  /**
+   * Applies and persists a change to the assignments. Returns false, and writes nothing to disk, if the change does not
+   * affect this node.
+   */
   applyChange(change: AssignmentChange): boolean;
   /** Drops every assignment except the node's settings. Returns false if the node has never received settings. */
   unassignAll(): boolean;
@@ -53,8 +56,9 @@ export function createDesiredSet(journal: LocalStore): DesiredSet {
 }
 
 /**
- * Keeps a task's desired state from moving backwards. A new leader may ask to keep serving a task that is already being
- * stopped (core/dispatcher/withdrawal.ts).
+ * Returns the new assignment, but keeps the task's known desired state if the new one would be a step backwards. After
+ * a leader change, the new leader may ask to keep running a task that is already being stopped
+ * (core/dispatcher/withdrawal.ts).
  */
 function withMonotonicState(
   known: AssignmentItem | undefined,

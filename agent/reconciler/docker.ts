@@ -38,12 +38,14 @@ export type EngineInfo = {
   /** True if containers keep running while the engine is down. */
   hasLiveRestore?: boolean;
   isolation?: EngineIsolation;
-  /** Set if the engine's firewall blocks overlay traffic: the problem and its remedy (../engine/firewall.ts). */
+  /**
+   * A description of the problem and its fix, if the engine's firewall blocks overlay traffic (../engine/firewall.ts).
+   */
   firewall?: string;
   /** The engine's labels, as `key=value`. */
   labels: string[];
   plugins: { Volume?: string[]; Network?: string[]; Log?: string[] };
-  /** The engine's raw value, parsed later by readGenericResources(). */
+  /** The engine's GenericResources field, unparsed. See readGenericResources(). */
   genericResources?: unknown[];
 };
 /** The body of POST /networks/create, built in networks.ts. */
@@ -61,7 +63,7 @@ export type ContainerExit = { exitCode: number; finishedAtMs: UnixMs };
 /** An engine event. An event without `containerId` concerns a network, a plugin or the engine itself. */
 export type EngineEvent = {
   containerId?: string;
-  /** Set when the container has exited. */
+  /** The exit code and time, if the event reports that the container exited. */
   end?: ContainerExit;
   /** True when an object was destroyed, or a container was disconnected from a network. */
   isGone?: boolean;
@@ -77,11 +79,11 @@ export type Docker = {
   inspectContainer(id: string): Promise<ContainerDetails | undefined>;
   /** Returns the new container's ID. */
   createContainer(name: string, body: ContainerBody): Promise<string>;
-  /** Succeeds if the container is already running. */
+  /** Starts a container. Succeeds if it is already running. */
   startContainer(id: string): Promise<void>;
-  /** Uses the container's own stop signal and timeout. Succeeds if the container is already stopped or removed. */
+  /** Stops a container with its own stop signal and timeout. Succeeds if it is already stopped or removed. */
   stopContainer(id: string, graceSeconds: number): Promise<void>;
-  /** Also removes the container's anonymous volumes. Succeeds if the container is already removed. */
+  /** Removes a container and its anonymous volumes. Succeeds if it is already removed. */
   removeContainer(id: string): Promise<void>;
   hasImage(reference: string): Promise<boolean>;
   /**
@@ -93,7 +95,9 @@ export type Docker = {
     registryAuth: string | undefined,
     onAnswer?: () => void,
   ): Promise<void>;
-  /** Returns the volume's actual driver options. An existing volume keeps its old options. */
+  /**
+   * Creates a volume unless it exists, and returns its actual driver options. An existing volume keeps its old options.
+   */
   createVolume(body: VolumeBody): Promise<Record<string, string>>;
   listNetworks(label: string): Promise<NetworkSummary[]>;
   /** Inspects a network by ID or name. Returns `undefined` if it does not exist. */
@@ -111,7 +115,10 @@ export type Docker = {
   }): Promise<{ close(): void }>;
 };
 
-/** Added to the grace period for a stop's timeout. The engine waits another 10 s for an unkillable process. */
+/**
+ * The timeout of a stop call is the container's grace period plus this margin. After SIGKILL, the engine may wait
+ * another 10 s for the process to exit.
+ */
 const STOP_MARGIN_MS = 30_000;
 /** A pull fails if it makes no progress for this long. */
 const PULL_STALL_TIMEOUT_MS = 300_000;
@@ -302,7 +309,7 @@ function engineInfo(info: RawInfo): EngineInfo {
     memoryBytes: info.MemTotal ?? 0,
     ...(info.LiveRestoreEnabled ? { hasLiveRestore: true } : {}),
     ...(info.DockerRootDir ? { dataDir: info.DockerRootDir } : {}),
-    // Source: moby, daemon/containerd/service.go.
+    // This DriverStatus entry identifies the containerd image store. Source: moby, daemon/containerd/service.go.
     ...(JSON.stringify(info.DriverStatus ?? []).includes('"io.containerd.snapshotter.v1"')
       ? { hasContainerdStore: true }
       : {}),
@@ -385,7 +392,7 @@ function parseEvent(line: string): EngineEvent | undefined {
   if (line.trim() === "") return undefined;
   try {
     const event = JSON.parse(line) as {
-      // Engine API EventMessage.
+      // The fields of the Engine API's EventMessage that shoal uses.
       Type?: string;
       Action?: string;
       timeNano?: number;
@@ -406,7 +413,8 @@ function parseEvent(line: string): EngineEvent | undefined {
       ...(isGone ? { isGone } : {}),
     };
   } catch (error) {
-    // A dying engine can cut off a line. Events only wake the loop, so the next resync finds the change.
+    // Ignore a truncated line, which a dying engine can send. Losing an event is safe, because the periodic inspection
+    // of all containers finds the change.
     if (error instanceof SyntaxError) return undefined;
     throw error;
   }

@@ -1,6 +1,7 @@
 /**
- * Decides whether the engine is down. An outage begins when two pings in a row fail, or when observations have failed
- * for FAILING_MS. It ends when a ping and then an observation succeed.
+ * Decides whether the Docker Engine is down. An outage begins when two pings in a row fail, or when attempts to read
+ * the state of containers and networks have failed for FAILING_MS. It ends when both a ping and a subsequent read of
+ * that state succeed.
  */
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import { crash } from "../../core/threads/crash.ts";
@@ -13,7 +14,7 @@ const DETAIL_LENGTH_MAX = 300;
 
 export type EngineHealth = {
   outage(): EngineOutage | undefined;
-  /** Pings the engine now, or joins the ping in flight. */
+  /** Pings the engine now, or waits for the ping that is already in flight. */
   probe(): Promise<void>;
   observationFailed(message: string): void;
   observationSucceeded(): void;
@@ -23,7 +24,10 @@ export type EngineHealth = {
 export function startEngineHealth(options: {
   probes: Pick<LivenessProbes, "pingEngine">;
   onChange(outage: EngineOutage | undefined): void;
-  /** Called when the engine responds to pings again, so that an observation can end the outage. */
+  /**
+   * Called when the engine responds to pings again. The caller should then reread the engine's state, which ends the
+   * outage if it succeeds.
+   */
   onReachable(): void;
 }): EngineHealth {
   const { probes, onChange, onReachable } = options;
@@ -34,7 +38,8 @@ export function startEngineHealth(options: {
   let timer: Timer | undefined;
   let isStopped = false;
 
-  // Keep an outage's first reason, because every change of the description opens a new manager session.
+  // Do not update the reason during an outage. It is part of the node's description, and every change of the
+  // description makes the agent reconnect to the manager.
   const begin = ({ reason, detail }: EngineOutage) => {
     if (outage || isStopped) return;
     outage = { reason, detail: detail.slice(0, DETAIL_LENGTH_MAX) };

@@ -1,4 +1,7 @@
-/** Tracks the connection to the Docker Engine: its event stream, its outages and the node description built from it. */
+/**
+ * Tracks the connection to the Docker Engine: the event stream, outages, and the node description that is built from
+ * the engine's info.
+ */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -13,17 +16,23 @@ import type { LivenessProbes } from "./liveness-probes.ts";
 import type { Observer } from "./observe.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
-/** How often the description is refreshed. No event reports a change of the hostname or the memory size. */
+/**
+ * How often the node's description is refreshed. Polling is needed because no engine event reports a change of the
+ * hostname or the memory size.
+ */
 const DESCRIBE_PERIOD_MS = 60_000;
-/** A session must not wait for a hung engine: the leader would mark the node down and replace its running tasks. */
+/**
+ * How long to wait for the engine's info when connecting to a manager. A hung engine must not delay the connection, or
+ * the leader would mark the node down and replace its running tasks.
+ */
 const DESCRIBE_WAIT_MS = 500;
 const RETRY_MS = 200;
 const RETRY_MS_MAX = 5_000;
 
 export type EngineLink = {
   /**
-   * Makes sure that the event stream is open and the description is current. Returns true after a reconnect, when all
-   * cached engine state may be stale.
+   * Opens the event stream if needed, and refreshes the node's description if it is due. Returns true if it had to
+   * reconnect, in which case all cached engine state may be stale.
    * @throws {ClusterError} unavailable, docker.
    */
   ready(): Promise<boolean>;
@@ -35,14 +44,17 @@ export type EngineLink = {
    * @throws {ClusterError} unavailable or docker, if no values are known.
    */
   describe(): Promise<NodeDescription>;
-  /** Records a failed observation, and returns the delay before the next attempt. */
+  /** Records a failed attempt to read the engine's state, and returns the delay before the next attempt. */
   lost(error: ClusterError): number;
-  /** Records a successful observation. */
+  /** Records that the engine's state was read successfully. */
   observed(): void;
   outage(): EngineOutage | undefined;
   /** Pings the engine now. */
   probe(): Promise<void>;
-  /** Returns true if the engine has exited or is about to, and is not back yet. A hung engine has not exited. */
+  /**
+   * Returns true if the engine has exited or is shutting down, and has not come back yet. Returns false for an engine
+   * that is merely hung.
+   */
   hasStopped(): boolean;
   /** Returns the engine's last known live-restore setting, or true if it is unknown. */
   hasLiveRestore(): boolean;
@@ -63,7 +75,7 @@ export function createEngineLink(options: {
   let events: { close(): void } | undefined;
   let hasStreamEnded = false;
   let isClosed = false;
-  /** The number of consecutive failed observations. */
+  /** The number of consecutive failed attempts to read the engine's state. */
   let failures = 0;
   let platform: ExecuteInput["platform"] = { architecture: "", os: "" };
   let dataDir: string | undefined;
@@ -104,7 +116,7 @@ export function createEngineLink(options: {
     if (note(description)) output({ type: "description-changed", description });
   };
   const open = async () => {
-    // Subscribe before listing, so that no change can fall between the two.
+    // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
       onEvent: ({ containerId, end, isGone, isOfEngine }) => {
         if (containerId && end) observer.noteEnd(containerId, end);
@@ -138,13 +150,13 @@ export function createEngineLink(options: {
   const health = startEngineHealth({
     probes,
     onChange: (outage) => {
-      // Disconnect, so that the observation that ends the outage reloads everything from the engine.
+      // Close the event stream when an outage begins, so that all state is reloaded from the engine when it is back.
       if (outage) disconnect();
       output({ type: "engine-outage", outage });
     },
     onReachable: onEvent,
   });
-  /** Returns the engine's description, or `known` if the engine fails or is slow. */
+  /** Returns a fresh node description from the engine, or the previous one (`known`) if the engine fails or is slow. */
   const describeOr = async (known: NodeDescription) => {
     const fresh = docker.info().then(remember, async (error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;

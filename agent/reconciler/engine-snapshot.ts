@@ -1,6 +1,7 @@
 /**
- * Takes a snapshot of the engine's containers, networks and plugins for one reconciler pass, and records the results of
- * the steps that finished since the previous snapshot.
+ * Takes a snapshot of the engine's containers, networks and plugins for each iteration of the reconciler loop. Also
+ * records the results of the task operations (prepare, start, stop, remove) that have finished since the previous
+ * snapshot.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { taskName } from "../../core/objects/task.ts";
@@ -23,21 +24,24 @@ import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { DesiredSet } from "./desired-set.ts";
 
-/** How often everything is inspected again, in case an event was missed. */
+/** How often all containers and networks are inspected again, in case an engine event was missed. */
 export const RESYNC_PERIOD_MS = 10_000;
 
 export type EngineSnapshot = {
   /**
-   * Takes a new snapshot and releases the tasks whose steps have finished. Returns the tasks whose containers could not
-   * be inspected, and the time at which the next snapshot is due.
-   * @throws {ClusterError} when the engine cannot be observed. The previous snapshot then stays in place.
+   * Takes a new snapshot. Tasks whose engine operation has finished may then start their next one. Returns the tasks
+   * whose containers could not be inspected, and the time at which the next snapshot is due.
+   * @throws {ClusterError} if the engine's state cannot be read. The previous snapshot then stays in place.
    */
   refresh(
     clusterId: string,
   ): Promise<{ unansweredTaskIds: ReadonlySet<string>; wakeAtMs: UnixMs | undefined }>;
   /** Returns the latest snapshot. */
   seen(): Observed;
-  /** Returns the step's plugin, if any. Before a prepare step, records the plugin as owned by the task. */
+  /**
+   * Returns the plugin that this operation acts on, or undefined if the task is not a plugin task. For a `prepare`
+   * operation, also records that the task owns the plugin.
+   */
   pluginOf(step: EngineStep): { name: string; isOwn: boolean } | undefined;
 };
 
@@ -64,7 +68,8 @@ export function createEngineSnapshot(options: {
       observer.markStale(step.containerId, step.taskId);
       return;
     }
-    // A prepare step may have created networks, and a container with the task's name.
+    // A `prepare` operation may have created networks and the task's container, so mark them for inspection. If the
+    // container's ID is not known yet, use its name.
     const task = set.now().tasks.get(step.taskId);
     const made = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
     if (made) observer.markStale(made, step.taskId);
@@ -113,7 +118,8 @@ export function createEngineSnapshot(options: {
       }
       for (const one of ended) noteEnded(one);
       networks.observed(found, last);
-      // A removed network may have been blocking a new network's name or subnet, so retry at once.
+      // If a network has disappeared, retry failed task preparations at once. That network may have been blocking the
+      // name or subnet of a new one.
       const isGone = (id: string) => !found.networks.has(id);
       if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
       const containers = withPlugins(found.containers);

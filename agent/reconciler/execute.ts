@@ -1,6 +1,7 @@
 /**
- * Executes a step with Docker Engine calls. Every step is idempotent, so it can be repeated after an interruption. The
- * next observation determines the step's effect; the returned outcome only explains a failure.
+ * Executes one step of a task (prepare, start, stop or remove) with Docker Engine calls. Every step is idempotent, so
+ * it can be repeated after an interruption. The reconciler learns a step's effect by inspecting the container
+ * afterwards; the returned outcome only explains a failure.
  */
 import { unreachable } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -35,7 +36,7 @@ export type DesiredNodeState = {
 };
 
 export type StepOutcome =
-  /** `warning` describes how the task differs from its spec, in a way that does not stop it from running. */
+  /** The step succeeded. `warning` describes a harmless difference between the task and its spec. */
   | { type: "done"; warning?: string }
   /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
   | { type: "engine-away"; message: string }
@@ -50,7 +51,7 @@ export type ExecuteDeps = {
   files: TaskFiles;
   /** The sockets used to redirect bind mounts of the Docker socket (api-socket.ts). */
   sockets?: ApiSockets;
-  /** If absent, plugin tasks are rejected. */
+  /** The engine's plugin operations. If absent, plugin tasks are rejected. */
   plugins?: Plugins;
   /** Waits for a task's connections to close (tcp-drain.ts). If absent, tasks stop without waiting. */
   drainConnections?: (pid: number, timeoutMs: number) => Promise<void>;
@@ -77,7 +78,8 @@ export async function executeStep(ports: ExecuteDeps, input: ExecuteInput): Prom
   } catch (thrown) {
     const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
     if (!(error instanceof ClusterError)) throw error;
-    // A network, secret or config has not arrived yet. The task retries for a limited time.
+    // This node has not yet received a network, secret or config that the task needs. The step is retried for a limited
+    // time.
     if (error.code === "failed-precondition") {
       return { type: "failed", message: error.message, isFatal: false };
     }
@@ -87,19 +89,25 @@ export async function executeStep(ports: ExecuteDeps, input: ExecuteInput): Prom
   }
 }
 
-/** Matches system call errors, such as a full disk while writing secrets. They fail the task instead of the agent. */
+/**
+ * Returns true for a system call error, such as a full disk while writing secrets. Such an error fails the task instead
+ * of crashing the agent.
+ */
 function isSyscallError(error: unknown): error is NodeJS.ErrnoException {
   return error instanceof Error && "syscall" in error;
 }
 
-/** Returns true if the error fails the task. Otherwise the step is retried after the next observation. */
+/**
+ * Returns true if this engine error should fail the task. For other errors, the step is retried after the container has
+ * been inspected again.
+ */
 function failsTask({ type }: EngineStep, { details, message }: ClusterError): boolean {
   switch (type) {
     case "prepare":
-      // A conflict means that an earlier call that timed out did create or connect the container.
+      // A conflict is not a failure: it means that an earlier call timed out, but did create or connect the container.
       return details["status"] !== 409 && !/already exists in network/i.test(message);
     case "start":
-      // A missing network was pruned after the prepare step, and will be created again.
+      // A missing network is not a failure: it was pruned after the container was created, and will be created again.
       return !/^network .* not found/i.test(message);
     case "stop":
     case "remove":
@@ -204,8 +212,9 @@ async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string 
 }
 
 /**
- * Creates a volume. The engine reuses an existing volume even if its options differ, and shoal never deletes data to
- * fix that, so a difference is a warning. The warning omits the options' values, which may contain passwords.
+ * Creates a volume, and returns a warning if it already exists with different driver options. The engine reuses such a
+ * volume, and shoal never deletes data to fix the difference. The warning omits the options' values, which may contain
+ * passwords.
  */
 async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
   const { Name, DriverOpts: asked = {} } = volume;
@@ -247,7 +256,8 @@ function planOf(ports: ExecuteDeps, input: ExecuteInput) {
   const task = wanted.tasks.get(step.taskId);
   const { settings } = wanted;
   if (!task || !settings) {
-    // The task was unassigned after the step was planned. The next pass handles that.
+    // The task was unassigned from this node after this step was planned. The next iteration of the reconciler loop
+    // cleans it up.
     throw new ClusterError(
       "failed-precondition",
       `task ${step.taskId} is not assigned to this node`,

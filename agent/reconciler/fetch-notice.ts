@@ -5,7 +5,10 @@ import type { TaskRecords } from "./task-records.ts";
 const SILENT_WAIT_MS = 5_000;
 const FETCHING = "pulling image";
 
-/** Call `begin` when the pull starts and `end` when the step has finished. */
+/**
+ * Creates the "pulling image" notice for one task. Call `begin` when the pull starts, and `end` when the task's
+ * preparation has finished.
+ */
 export function createFetchNotice(
   records: Pick<TaskRecords, "all" | "report">,
   taskId: string,

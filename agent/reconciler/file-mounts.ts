@@ -27,7 +27,10 @@ export function engineIsolation(info: {
   };
 }
 
-/** Returns the file with the owner that it needs on the host. `usernsMode` "host" turns remapping off. */
+/**
+ * Returns the file with its UID and GID translated to host IDs, for engines that use `userns-remap`. A container with
+ * `usernsMode` "host" is not remapped.
+ */
 export function withHostOwner<File extends { uid: number; gid: number }>(
   file: File,
   { remappedRoot }: EngineIsolation,
@@ -47,7 +50,8 @@ export function fileMounts(
   const binds: string[] = [];
   for (const { name, target } of files) {
     const source = `${dir}/${name}`;
-    // Only Binds can request a private SELinux label, but their syntax allows no colon in a path.
+    // With SELinux, use HostConfig.Binds, because only that syntax can request a private label (`Z`). It cannot express
+    // a path that contains a colon.
     if (hasSelinux && !target.includes(":")) binds.push(`${source}:${target}:ro,Z`);
     else mounts.push({ Type: "bind", Source: source, Target: target, ReadOnly: true });
   }

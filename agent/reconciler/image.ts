@@ -1,15 +1,16 @@
 /**
  * Makes sure that a task's image is present before its container is created.
  *
- * - An image that is missing is pulled, and a failed pull fails the task.
+ * - A missing image is pulled, and a failed pull fails the task.
  * - An image that is present and pinned by digest or ID is used without contacting the registry.
  * - A tag that is present is pulled again, and a failed pull falls back to the local image.
  *
  * `PullPolicy` (label shoal.pull) overrides this: `missing` skips the pull of a present tag, `never` never pulls, and
- * `always` fails the task if the tag cannot be pulled. The site cache may supply the layers first (site-seeds.ts).
+ * `always` fails the task if the tag cannot be pulled. Before a pull, the layers may be fetched through the image cache
+ * that nodes on the same LAN share (site-seeds.ts).
  *
- * Unlike in Swarm, concurrent tasks share one pull, and tasks whose image is present wait for an unresponsive registry
- * only until that pull is 15 s old.
+ * Unlike in Swarm, concurrent tasks share one pull. If the image is already present and the registry does not respond,
+ * tasks stop waiting 15 s after the pull began.
  *
  * Source: moby daemon/cluster/executor/container/adapter.go pullImage, controller.go Prepare.
  */
@@ -35,25 +36,26 @@ export type Images = {
 };
 
 export type ImageOptions = {
-  /** How long a task whose image is present waits for the registry's first response. */
+  /** How long a task waits for the registry's first response if the image is already present locally. */
   silenceMaxMs?: number;
   /** For this long after a failed pull, a present image is used without contacting the registry. */
   failureMemoryMs?: number;
   nowMs?: () => number;
-  /** Fetches the image through the site cache before the engine pulls it. */
+  /** Fetches the image through the cache that nodes on the same LAN share, before the engine pulls it. */
   seed?: Seed;
 };
 
 /** The default registry timeout, about equal to the engine's own connection timeout. */
 const REGISTRY_TIMEOUT_MS = 15_000;
 /**
- * Long enough that a burst of tasks tries the registry once, and short enough that a repaired registry is used soon.
+ * How long a failed pull is remembered. This is long enough that a burst of tasks tries the registry only once, and
+ * short enough that the registry is used again soon after it recovers.
  */
 const FAILURE_MEMORY_MS = 2_000;
 const FAILURES_MAX = 256;
 
 type Pull = {
-  /** Never rejects. */
+  /** Resolves when the pull has finished, with `error` set if it failed. Never rejects. */
   outcome: Promise<{ error?: unknown }>;
   /** `hasAnswered` is set once the registry has responded and only the download remains. */
   progress: { hasAnswered: boolean; startedAtMs: number };
@@ -112,7 +114,7 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
     failedAtMs.set(key, nowMs());
   };
 
-  /** Pulls a tag that is already present, in case it has moved. Registry failures are ignored. */
+  /** Pulls a tag that is already present, in case it now points to a newer image. Registry failures are ignored. */
   const refresh = async (key: string, reference: string, auth: string | undefined) => {
     const failed = failedAtMs.get(key);
     if (failed !== undefined && nowMs() - failed < failureMemoryMs) return;

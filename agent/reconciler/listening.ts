@@ -1,13 +1,13 @@
 /**
- * Port readiness: a task without a health check stays `starting` until it listens. This holds back traffic, start-first
- * updates and dependent services.
+ * Port readiness: a task without a health check stays in the `starting` state until it listens on its ports. Until then
+ * it gets no traffic, and start-first updates and dependent services wait for it.
  *
- * A task is expected to listen on its published ports or, if it has none but other containers can reach it, on any
- * port. Not every program listens, so the wait has a timeout that depends on the slot's previous task:
+ * A task is expected to listen on its published ports. If it publishes none but other containers can reach it, any port
+ * counts. Not every program listens, so the wait has a timeout, which depends on the previous task in the same slot:
  *
- * - It listened: 60 s, or 5 s for a UDP port, since UDP ports are often opened only on demand.
- * - Its behavior is unknown: 5 s, or 1 s if no port is published.
- * - It never listened: no wait.
+ * - The previous task listened: 60 s, or 5 s for a UDP port, since UDP ports are often opened only on demand.
+ * - Nothing is known about a previous task: 5 s, or 1 s if no port is published.
+ * - The previous task never listened: no wait.
  *
  * After the timeout the task is reported as running, as in Swarm. The service label `shoal.listen` sets a fixed timeout
  * or disables the wait.
@@ -20,7 +20,10 @@ import type { ObservedContainer } from "./observed.ts";
 const EXPECTED_MS = 60_000;
 const UNKNOWN_MS = 5_000;
 const UNKNOWN_ANY_MS = 1_000;
-/** A port that is still closed this long after the start is recorded as never opened. */
+/**
+ * If a port is still closed this long after the container started, it is recorded as a port that the task does not
+ * listen on.
+ */
 const CLOSED_AFTER_MS = 30_000;
 /** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
 const PORTS_MAX = 16;
@@ -49,7 +52,10 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
   return [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
 }
 
-/** Returns the ports that are still awaited and the deadline, or `undefined` once the task is ready. */
+/**
+ * Returns the ports that the task does not listen on yet and how long to wait for them, or `undefined` once the task
+ * counts as ready.
+ */
 export function listenWait(
   task: Task,
   container: ObservedContainer,
@@ -83,8 +89,9 @@ function isOpen(port: string, openPorts: readonly string[]): boolean {
 }
 
 /**
- * Merges the current observation into `before`, the port history that is passed to the slot's next task. A port that
- * was ever open stays open. Returns `undefined` while nothing is known.
+ * Returns which of the task's ports have been seen open, by merging the container's currently open ports into the
+ * earlier result (`before`). A port that was ever open stays marked as open. The next task in the same slot uses this
+ * history to decide how long to wait for its ports. Returns `undefined` while nothing is known.
  */
 export function portsSeen(
   task: Task,

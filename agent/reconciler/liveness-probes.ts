@@ -13,7 +13,10 @@ export type LivenessProbes = {
    * Identifies a container's process. Returns `undefined` unless /proc shows that the PID belongs to this container.
    */
   findProcess(container: { id: string; pid: number }): ContainerProcess | undefined;
-  /** A cheap check with one system call. It also returns true for zombies and reused PIDs. */
+  /**
+   * Returns true if a process with this PID exists. The check is cheap (one system call), but is also true for zombies
+   * and reused PIDs.
+   */
   hasPid(pid: number): boolean;
   /** Returns true only if the process has certainly exited. */
   hasExited(process: ContainerProcess): boolean;
@@ -29,7 +32,8 @@ export function createLivenessProbes(engineSocket: string): LivenessProbes {
     pingEngine: () => pingEngine(engineSocket),
     findProcess: ({ id, pid }) => {
       const stat = readOrUndefined(`/proc/${pid}/stat`);
-      // Read the cgroup second, so that it also confirms that the start time belongs to this container's process.
+      // Check that the process is in this container's cgroup. Do so after reading `stat`, so that the start time cannot
+      // belong to an earlier process with the same PID.
       const isOwn = readOrUndefined(`/proc/${pid}/cgroup`)?.includes(id);
       return stat && isOwn ? { pid, startedAt: startOf(statFields(stat)) } : undefined;
     },
@@ -43,7 +47,7 @@ export function createLivenessProbes(engineSocket: string): LivenessProbes {
     hasExited: ({ pid, startedAt }) => {
       try {
         const fields = statFields(readFileSync(`/proc/${pid}/stat`, "utf8"));
-        // A process whose main thread has exited is a zombie too, while its other threads still run.
+        // Check the thread count too, because a process also shows state Z when only its main thread has exited.
         const isZombie = fields[STAT.state] === "Z" && fields[STAT.threads] === "1";
         return isZombie || startOf(fields) !== startedAt;
       } catch (error) {
@@ -57,7 +61,10 @@ function statFields(stat: string): string[] {
   return stat.slice(stat.lastIndexOf(")") + 2).split(" ");
 }
 
-/** Other errors, such as EMFILE, say nothing about the process. */
+/**
+ * Returns true if the error means that the process no longer exists. Other errors, such as EMFILE, say nothing about
+ * the process.
+ */
 function isNoSuchProcess(error: unknown): boolean {
   const { code } = error as NodeJS.ErrnoException;
   return code === "ENOENT" || code === "ESRCH";

@@ -2,12 +2,12 @@
  * Restarts exited tasks while no manager is reachable. A manager would replace the task; the node instead restarts the
  * same container, following the service's restart policy. Tasks stopped by a host reboot restart without delay.
  *
- * Cron jobs also keep running on schedule, on the nodes of their last run. Schedules use this node's estimate of the
+ * Cron jobs also keep running on schedule, on the nodes where they last ran. Schedules use this node's estimate of the
  * cluster's time (certificates/clock.ts). All other times use the host's clock, like container timestamps.
  *
- * A task whose exit the managers already know is not restarted, because they have replaced it. If the connection breaks
- * before the node learns of that, both tasks may run until it reconnects. A service that must never run twice needs
- * restart condition `none`.
+ * A task is not restarted if the managers are known to have seen its exit, because they have replaced it. If the
+ * connection broke before their confirmation arrived, the restarted task and its replacement may both run until the
+ * node reconnects. A service that must never run twice needs restart condition `none`.
  */
 import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -19,14 +19,15 @@ import { restartDelayMs } from "../../core/placement/slot.ts";
 import type { ObservedContainer } from "./observed.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** The history of a task's local restarts. */
+/** The restarts of a task that this node performed on its own, while no manager was reachable. */
 export type LocalRestarts = {
   /** The exit time of the container that is being restarted, or 0 if the task had no container. */
   endedAtMs: UnixMs;
   /** The times of the latest restarts, oldest first, used to enforce the restart policy's attempt limit. */
   startsMs: UnixMs[];
   /**
-   * For a cron job, the cluster time at which this node started the latest run. The managers do not know of that run.
+   * For a cron job, the time (by the cluster's clock) at which this node started the latest run on its own, without the
+   * managers.
    */
   runAtMs?: UnixMs;
 };
@@ -37,9 +38,9 @@ const STARTS_MAX = 100;
 export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefined;
 
 /**
- * Decides whether to restart a dead task. Returns the new record if it restarts now, the time at which it may restart,
- * or `undefined` if it stays dead. `fromMs` is the earliest restart time, and `aheadMs` is how far the host's clock is
- * ahead of the cluster's.
+ * Decides whether this node restarts an exited task on its own. Returns the task's updated record if it restarts now,
+ * the time at which to restart it if that is later, or `undefined` if it is not restarted. `fromMs` is the earliest
+ * allowed restart time, and `aheadMs` is how far the host's clock is ahead of the cluster's.
  */
 export function planLocalRestart(
   task: AssignedTask,
@@ -56,12 +57,13 @@ export function planLocalRestart(
   const isWanted =
     !task.isLeaving && (task.desiredState === "running" || task.desiredState === "complete");
   if (!isWanted || !diedByItself({ ...task, status })) return undefined;
-  // With `shoal.when-silent=stop`, the managers start a replacement once this task must have stopped.
+  // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
+  // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;
   const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record) : undefined;
-  // The last run is in the future, so the clock was set back. Treat the run as having just finished.
+  // If the last run appears to be in the future, the clock was set back. Treat that run as having just finished.
   if (lastRunMs !== undefined && lastRunMs > clusterMs + CLOCK_SKEW_MS_MAX) {
     return { record: { ...record, overAtMs: clusterMs } };
   }
@@ -108,9 +110,11 @@ export function planLocalRestart(
 function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
-  // The managers already know of this exit and have handled it. They never know of a cron run that this node started.
+  // Do not restart a task whose exit the managers have already handled. The exception is a cron run that this node
+  // started on its own (`again.runAtMs`), which the managers do not know about.
   if (isTaskDead(task.status.state) && again?.runAtMs === undefined) return undefined;
-  // After a reboot, restart the task whatever its exit code, as the managers would. A job may have finished, though.
+  // If a host reboot stopped the task, ignore its exit code when applying the restart policy, as the managers would.
+  // For a job the exit code still counts, because the job may have finished.
   const isLost = record.hasEndedWithHost && task.jobIteration === undefined;
   if (!mayRestart(policy, isLost ? task : { ...task, status }, [])) return undefined;
   if (record.hasEndedWithHost) return nowMs;
@@ -119,7 +123,10 @@ function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs 
   return status.atMs > nowMs ? nowMs : status.atMs + restartDelayMs(policy);
 }
 
-/** Returns the fields to record when a job's run ends. `clusterMs` is the current estimate of the cluster's time. */
+/**
+ * Returns the end time to store in the task's record when a job's run ends, or no fields if the task is not a job.
+ * `clusterMs` is the current estimate of the cluster's time.
+ */
 export function jobRunEnded(
   task: Task,
   { again }: TaskRecord,
@@ -129,22 +136,29 @@ export function jobRunEnded(
   return { overAtMs: Math.max(clusterMs, again?.runAtMs ?? task.createdAtMs) };
 }
 
-/** Returns when a cron job last ran. Returns undefined for other tasks and for jobs that must never run twice. */
+/**
+ * Returns when a cron job last ran. Returns undefined if the task is not a cron job, or if restart condition `none`
+ * forbids running it again.
+ */
 function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixMs | undefined {
   const isScheduled = task.serviceLabels[SCHEDULE_LABEL] !== undefined;
   if (!isScheduled || task.jobIteration === undefined) return undefined;
   if (task.spec.RestartPolicy?.Condition === "none") return undefined;
-  // Records from older versions lack `overAtMs`, so fall back to the status time, which uses the host's clock.
+  // `overAtMs` is when the last run ended. Older shoal versions did not store it, so fall back to the time of the last
+  // status, which uses the host's clock.
   return overAtMs ?? Math.max(again?.runAtMs ?? task.createdAtMs, status.atMs);
 }
 
-/** Returns the status to report. While a locally started cron run is active, the managers see the task as complete. */
+/**
+ * Returns the status to send to the managers. If this node has started a further cron run on its own, the task is
+ * reported as complete, because the run that the managers scheduled has finished.
+ */
 export function reportedStatus({ status, again }: TaskRecord): TaskStatus {
   if (again?.runAtMs === undefined || isTaskDead(status.state)) return status;
   return { ...status, state: "complete", message: "finished; the next run has started" };
 }
 
-/** Returns true if a local restart is pending: the container has not run since the restart was recorded. */
+/** Returns true if this node has decided to restart the exited container, but has not started it again yet. */
 export function isRestartPending({ again }: TaskRecord, container: ObservedContainer): boolean {
   return container.state === "exited" && again?.endedAtMs === (container.finishedAtMs ?? 0);
 }

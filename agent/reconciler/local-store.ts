@@ -1,10 +1,11 @@
 /**
- * node.db stores the node's latest assignments and task statuses. A restarted agent uses it to resume before it reaches
- * a manager, and to resend statuses. Secrets are encrypted (sealed-items.ts), and the files have mode 0600.
+ * node.db stores the node's latest assignments and task statuses. A restarted agent uses it to resume work before it
+ * reaches a manager, and to resend statuses. Secrets are encrypted (sealed-items.ts), and the files have mode 0600.
  *
- * Losing the file is safe: running containers are adopted by their labels, and nothing is removed until a complete
- * assignment set arrives. A stale file is not safe, because it could start a container whose address now belongs to
- * another task. So if the disk is full, the file is deleted, and is rewritten from memory when space is available.
+ * Losing the file is safe: running containers are recognized by their labels, and nothing is removed until a manager
+ * has sent the full list of assignments. An outdated file is not safe, because the agent could start a container whose
+ * address now belongs to another task. So if a write fails because the disk is full, the file is deleted, and is
+ * rewritten from memory when space is available.
  */
 import { Database } from "bun:sqlite";
 import { chmodSync, closeSync, mkdirSync, openSync, renameSync, rmSync, statfsSync } from "node:fs";
@@ -17,11 +18,17 @@ import { isDiskFull, isOutOfSpace } from "../../core/sqlite-disk-full.ts";
 import { type ItemSealer, openItemSealer } from "./sealed-items.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** What the engine last reported about itself, for an agent that starts while the engine is down. */
+/**
+ * The engine's last known description and live-restore setting. An agent uses them if it starts while the engine is
+ * down.
+ */
 export type KnownEngine = { description: NodeDescription; hasLiveRestore: boolean };
 
 export type LocalStore = {
-  /** True once a complete assignment set was stored. Until then, a container without a task must not be removed. */
+  /**
+   * Returns true if the full list of this node's assignments has been received from a manager and stored. Until then, a
+   * container that matches no known task must not be removed.
+   */
   hasCompleteSet(): boolean;
   assignments(): AssignmentItem[];
   putAssignments(change: AssignmentChange): void;
@@ -42,7 +49,7 @@ const FILE_SUFFIXES = ["", "-wal", "-shm"] as const;
 const BROKEN_SUFFIX = ".broken";
 /** How long a write waits for another process's lock. A timeout is handled like a full disk. */
 const BUSY_TIMEOUT_MS = 1_000;
-/** How often to try to recreate the file after it was deleted. */
+/** How often to try to recreate node.db after it was deleted because of a full disk or a lock timeout. */
 const RENEW_MS = 1_000;
 
 /** The schema version. Files from before versioning have version 0 and the same tables. */
@@ -162,7 +169,7 @@ type LocalStoreFile = {
   close(): void;
 };
 
-/** Returns undefined if the disk is full. */
+/** Opens or creates the database file. Returns undefined if the disk is full. */
 function openFile(path: string, keyPath: string): LocalStoreFile | undefined {
   try {
     return openOrReplace(path, openItemSealer(keyPath));
@@ -179,7 +186,10 @@ function codeOf(error: unknown): unknown {
   return (error as { code?: unknown }).code;
 }
 
-/** File systems that allocate inodes dynamically report a total of zero, and never run out. */
+/**
+ * Returns true if the file system has too few free inodes for the database's files. File systems that allocate inodes
+ * dynamically report a total of zero, and never run out.
+ */
 function isOutOfInodes(dir: string): boolean {
   const { files, ffree } = statfsSync(dir);
   return files > 0 && ffree < FILE_SUFFIXES.length;
@@ -224,11 +234,13 @@ function openDatabase(path: string, sealer: ItemSealer): LocalStoreFile {
   const db = new Database(path, { strict: true });
   try {
     db.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
-    // With NORMAL, a power failure can lose the latest statuses, which are recovered by observing the engine.
-    // Assignment writes are fully synced (putAssignments), because stale assignments are unsafe.
+    // With synchronous = NORMAL, a power failure can lose the latest task statuses. That is safe, because they are
+    // recovered by inspecting the containers. Outdated assignments are not safe, so putAssignments syncs its writes
+    // fully.
     db.run("PRAGMA journal_mode = WAL");
     db.run("PRAGMA synchronous = NORMAL");
-    // Overwrite deleted rows, so that secrets that an older version stored unencrypted do not remain in free pages.
+    // Zero out deleted rows. Older shoal versions stored secrets unencrypted, and those must not remain in the file's
+    // free pages.
     db.run("PRAGMA secure_delete = ON");
     migrate(db, { path, version: FORMAT_VERSION, steps: STEPS });
     const file = fileOf(db, sealer);
@@ -292,7 +304,7 @@ function fileOf(db: Database, sealer: ItemSealer): LocalStoreFile {
             "SELECT task, record FROM record ORDER BY task",
           )
           .all()
-          // The record may have been written by an older version.
+          // The stored JSON may come from an older shoal version, and may then lack newer fields.
           .map(({ task, record }) => [task, JSON.parse(record) as TaskRecord]),
       ),
       engine: readEngine(),

@@ -1,4 +1,7 @@
-/** Runs network creations and removals with backoff, and reports the networks that exist to the mesh. */
+/**
+ * Creates and removes engine networks, retrying with backoff. Also tells the overlay networking code (the mesh) which
+ * networks exist on this node.
+ */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import type { NetworkId, UnixMs } from "../../core/ids.ts";
@@ -7,22 +10,34 @@ import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Observed } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
-/** The initial retry delay, doubled each time. The engine releases a container's endpoints shortly after it exits. */
+/**
+ * The initial retry delay, which doubles with each attempt. It is short because a removal usually fails only until the
+ * engine has released the endpoints of a container that just exited.
+ */
 const RETRY_MS = 250;
 const RETRY_MS_MAX = 5_000;
 
 export type NetworkChanges = {
   /**
-   * Starts a change unless one is in progress for this network. During backoff, returns the time of the next attempt.
+   * Starts creating or removing a network, unless that is already in progress. If the previous attempt's backoff has
+   * not elapsed, returns the time of the next attempt instead.
    */
   begin(id: NetworkId, change: () => Promise<void>): UnixMs | undefined;
   /** Returns true if a change to this network is in progress. */
   isBusy(id: NetworkId): boolean;
-  /** Resets the backoff of the networks that appeared or disappeared since `before`. */
+  /**
+   * Resets the retry backoff of each network that has appeared or disappeared between the engine snapshots `before` and
+   * `seen`.
+   */
   observed(seen: Observed, before: Observed): void;
-  /** Notifies the mesh if the set of networks has changed since the last notification. */
+  /**
+   * Sends the list of existing networks to the overlay networking code, if the list has changed since it was last sent.
+   */
   notifyMesh(seen: Observed): void;
-  /** Forces the next notification, because a restarted engine may have recreated the bridges. */
+  /**
+   * Makes the next `notifyMesh` call send the list even if it is unchanged, because a restarted engine may have
+   * recreated the bridges.
+   */
   forceNotify(): void;
   /** Resets every backoff, so that failed changes are retried immediately. */
   resetBackoff(): void;
@@ -35,7 +50,10 @@ export function createNetworkChanges(options: {
 }): NetworkChanges {
   const { nowMs, output, onEnd } = options;
   const busy = new Set<NetworkId>();
-  /** For each network, the attempts that have had no visible effect yet. */
+  /**
+   * For each network, the number and time of the create or remove attempts that have not taken effect yet. Used for the
+   * backoff.
+   */
   const tries = new Map<NetworkId, { count: number; atMs: UnixMs }>();
   let told: string | undefined;
   return {
@@ -49,7 +67,8 @@ export function createNetworkChanges(options: {
       change()
         .catch((error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
-          // Log other failures here, because a standalone container has no task status that could show them.
+          // Log every failure except an engine outage. If a standalone container needs the network, there is no task
+          // status that could show the error.
           if (isEngineUnavailable(error)) return;
           output({ type: "network-failed", networkId: id, message: error.message });
         })

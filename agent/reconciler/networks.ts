@@ -1,9 +1,10 @@
 /**
  * Creates the engine networks that implement cluster networks on this node. An overlay network becomes a bridge. A
- * local-driver network uses that driver, with the settings of this node's config-only network.
+ * network with a local driver, such as macvlan, is created with that driver and the settings of this node's config-only
+ * network.
  *
- * The settings are copied instead of using `ConfigFrom`, because the engine allows no labels on such a network, and
- * shoal identifies its networks by label.
+ * Those settings are copied instead of referenced with `ConfigFrom`, because the engine allows no labels on a network
+ * that uses `ConfigFrom`, and shoal identifies its networks by label.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { isNodeLocal, type Network } from "../../core/objects/network.ts";
@@ -24,19 +25,23 @@ export type DockerNetworks = {
 };
 
 /**
- * The engine's errors for a name or subnet conflict. The last occurs while a network is being removed: its subnet is
- * free, but its bridge still exists. Source: moby libnetwork, ipamapi and drivers/bridge.
+ * Matches the engine's errors for a network name or subnet conflict. "conflicts with network" occurs while an old
+ * network is being removed: its subnet is free, but its bridge still exists. Source: moby libnetwork, ipamapi and
+ * drivers/bridge.
  */
 const NETWORK_CONFLICT = /already exists|Pool overlaps|conflicts with network/;
 
-/** Returns the engine network's name. It equals the cluster name, because libnetwork orders attachments by name. */
+/**
+ * Returns the name of the engine network that implements a cluster network. The names are the same, because libnetwork
+ * orders a container's networks by name.
+ */
 export function dockerNetworkName(network: Network): string {
   return network.spec.Name;
 }
 
 /**
- * The MTU of a network without the MTU option is derived from `engineMtu()`, the engine's configured default, or else
- * from `underlayMtu`.
+ * Creates the object that manages this node's engine networks. If a network has no MTU option, its MTU is derived from
+ * `engineMtu()`, the engine's configured default, or else from `underlayMtu`.
  */
 export function createDockerNetworks(
   docker: Docker,
@@ -63,8 +68,9 @@ export function createDockerNetworks(
         Labels: { ...body.Labels, [CLUSTER_ID_LABEL]: clusterId },
       });
     } catch (error) {
-      // Make the error retryable: a removed cluster network disappears once its last container stops (plan.ts). A
-      // conflict with a user's own network fails the task after 30 s.
+      // Make a name or subnet conflict retryable. It usually comes from the bridge of a removed cluster network, which
+      // is deleted once its last container stops (plan.ts). If the conflict is with a user's own network, the task
+      // fails after 30 s of retries.
       if (!(error instanceof ClusterError) || !NETWORK_CONFLICT.test(error.message)) throw error;
       throw new ClusterError("failed-precondition", error.message);
     }
@@ -106,7 +112,10 @@ export function conflictsWithNetwork(
   );
 }
 
-/** @throws {ClusterError} docker when the config-only network is missing or the engine rejects the network. */
+/**
+ * Creates the engine network for a swarm-scoped network with a local driver, such as macvlan.
+ * @throws {ClusterError} docker if the config-only network is missing or the engine rejects the network.
+ */
 async function createLocal(docker: Docker, network: Network, clusterId: string): Promise<void> {
   if (await isPresent(docker, network, clusterId)) return;
   const { spec } = network;
@@ -144,8 +153,8 @@ async function createLocal(docker: Docker, network: Network, clusterId: string):
 }
 
 /**
- * Returns the IPAM settings of a config-only network. Engines from 29 on show them only for a network created from it,
- * so a temporary network is created, inspected and removed.
+ * Returns the IPAM settings of a config-only network. From version 29 on, the engine shows these settings only on
+ * networks created from the config-only network, so a temporary network is created, inspected and removed.
  */
 async function addressesOf(
   docker: Docker,

@@ -1,10 +1,12 @@
 /**
- * Maintains a cache of the engine's containers and networks. Everything is listed at startup and at each resync. In
- * between, only the objects touched by an event or a step are inspected, because a full listing gets slower as the
- * number of containers grows. Events only mark objects as stale; they never trigger actions directly.
+ * Maintains a cache of the engine's containers and networks; each refresh of the cache is called an observation.
+ * Everything is listed at startup and periodically after that. In between, only the objects affected by an engine event
+ * or by shoal's own calls are inspected, because a full listing gets slower as the number of containers grows. Events
+ * only mark objects as stale; they never trigger actions directly.
  *
- * A container belongs to shoal if it has this cluster's label and its task's name. The label alone is not enough,
- * because an image committed from a task's container carries it too. A known container stays owned after a rename.
+ * A container belongs to shoal if it has this cluster's label and is named after its task. The label alone is not
+ * enough, because an image committed from a task's container carries it too. A container that shoal already knows still
+ * belongs to it after a rename.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -22,7 +24,9 @@ import type { Observed, ObservedContainer, ObservedNetwork } from "./observed.ts
 
 /** How many containers are inspected at once. */
 const INSPECT_CONCURRENCY = 8;
-/** If no inspection completes for this long, the observation continues without the remaining results. */
+/**
+ * If no container inspection completes for this long, the refresh stops waiting and returns the results that it has.
+ */
 const INSPECT_IDLE_TIMEOUT_MS = 1_000;
 
 export type Observation = Observed & {
@@ -32,18 +36,19 @@ export type Observation = Observed & {
 
 export type Observer = {
   /**
-   * Refreshes the stale objects and returns the current state. The containers of `busyTaskIds` are skipped, because the
-   * engine blocks an inspection until that container's start or stop has finished.
-   * @throws {ClusterError} unavailable or docker when the engine's state cannot be read.
+   * Refreshes the stale containers and networks, and returns the current state. `busyTaskIds` are the tasks with an
+   * engine call in progress. Their containers are skipped, because the engine blocks an inspection until the
+   * container's start or stop has finished.
+   * @throws {ClusterError} unavailable or docker if the engine's state cannot be read.
    */
   observe(clusterId: string, busyTaskIds?: ReadonlySet<string>): Promise<Observation>;
-  /** Marks a container, by ID or name, for inspection in the next observation. `taskId` is its task, if known. */
+  /** Marks a container, by ID or name, to be inspected by the next `observe` call. `taskId` is its task, if known. */
   markStale(container: string, taskId?: string): void;
   /** Records an exit event, which preserves the exit code if the container is removed before it is inspected. */
   noteEnd(containerId: string, end: ContainerExit): void;
-  /** Makes the next observation list the networks again. */
+  /** Makes the next `observe` call list the networks again. */
   markNetworksStale(): void;
-  /** Makes the next observation list and inspect everything again. */
+  /** Makes the next `observe` call list and inspect all containers and networks again. */
   markAllStale(): void;
 };
 
@@ -51,7 +56,7 @@ export type ObserverDeps = {
   docker: Docker;
   /** Returns true if the task's last reported status names this container. */
   isKnown(taskId: string, containerId: string): boolean;
-  /** Called when an inspection completes after the observation stopped waiting for it. */
+  /** Called when a slow container inspection completes after `observe` has already returned without it. */
   onLateAnswer(): void;
 };
 
@@ -59,13 +64,16 @@ export type ObserverDeps = {
 type References = Map<string, string | undefined>;
 
 export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps): Observer {
-  /** Keyed by container ID. */
+  /** The last known state of each container, by container ID. */
   const seen = new Map<string, ObservedContainer>();
   const ends = new Map<string, ContainerExit>();
   let networks = new Map<string, ObservedNetwork>();
-  /** The containers to inspect in the next observation. */
+  /** The containers to inspect in the next `observe` call. */
   const stale: References = new Map();
-  /** The containers taken from `stale` that have no result yet: queued, in flight, or failed until the next listing. */
+  /**
+   * The containers whose inspection has no result yet, because it is queued, in flight or has failed. A failed
+   * inspection is repeated at the next full listing.
+   */
   const open: References = new Map();
   const asked = new Set<string>();
   let isListDue = true;
@@ -75,7 +83,10 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     seen.delete(id);
     ends.delete(id);
   };
-  /** Handles a container that no longer exists. Only a lookup by ID counts, because a name can be reused. */
+  /**
+   * Updates the cache for a container that no longer exists. It matches only by container ID, because a name can be
+   * reused.
+   */
   const noteGone = (id: string) => {
     const container = seen.get(id);
     const end = ends.get(id);
@@ -101,7 +112,10 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     // Discard the exit event if the container has been started again since.
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) ends.delete(id);
   };
-  /** Takes the stale containers, except those of busy tasks and those with an inspection in flight. */
+  /**
+   * Removes the containers that can be inspected now from `stale`, and returns them. It skips containers whose task has
+   * an engine call in progress, and containers that are already being inspected.
+   */
   const takeStale = (busyTaskIds: ReadonlySet<string>) => {
     const refs: string[] = [];
     for (const [ref, known] of stale) {
@@ -166,7 +180,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
       isListDue = true;
     },
     observe: async (clusterId, busyTaskIds = new Set()) => {
-      // Clear the flags before querying, so that a change during the query triggers another observation.
+      // Clear the flags before querying the engine, so that an event that arrives during the query sets them again for
+      // the next call.
       const wasListDue = isListDue;
       const wereNetworksStale = areNetworksStale || isListDue;
       isListDue = false;
@@ -193,7 +208,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
       return {
         containers: containersByTask(seen, isKnown),
         networks,
-        // An inspection may have started before its container's task was known.
+        // Fall back to the cached container's task ID, because the task may not have been known when the inspection
+        // started.
         unansweredTaskIds: new Set(
           [...open].flatMap(([ref, taskId]) => taskId ?? seen.get(ref)?.taskId ?? []),
         ),
@@ -215,7 +231,7 @@ function containersByTask(
   return containers;
 }
 
-/** An idle timer: `reached` resolves once `interrupt` has not been called for `durationMs`. */
+/** Creates an idle timer. Its `reached` promise resolves once `durationMs` has passed without a call to `interrupt`. */
 function createIdleTimer(durationMs: number) {
   let timer: Timer | undefined;
   let reach = () => {};
@@ -281,8 +297,9 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
 const HEALTH_RETRIES_DEFAULT = 3;
 
 /**
- * Returns the container's health. The engine also reports "unhealthy" when it suspends the checks, as for `docker
- * pause` and `docker commit`, so that status only counts after enough consecutive failures.
+ * Returns the container's health. The engine also reports "unhealthy" when it merely suspends the health checks, as it
+ * does for `docker pause` and `docker commit`. The container therefore counts as unhealthy only after enough
+ * consecutive failed checks.
  */
 function healthOf({ State, Config }: ContainerDetails): ObservedContainer["health"] {
   const { Status: status, FailingStreak: failures = 0 } = State.Health ?? {};
@@ -292,7 +309,7 @@ function healthOf({ State, Config }: ContainerDetails): ObservedContainer["healt
     const isVerdict = !State.Paused && failures >= (Retries || HEALTH_RETRIES_DEFAULT);
     return isVerdict ? "unhealthy" : "starting";
   }
-  // The container has not started, so it has a health check but no result yet.
+  // The engine reports no health before the container starts. If a health check is configured, report "starting".
   return test && test.length > 0 && test[0] !== "NONE" ? "starting" : undefined;
 }
 
@@ -304,7 +321,7 @@ function hostPorts(
   const ports: ObservedContainer["hostPorts"] = [];
   for (const [key, bindings] of Object.entries(details.NetworkSettings.Ports ?? {})) {
     const [target, protocol] = key.split("/");
-    // An engine with IPv6 lists each port once per address family.
+    // Remove duplicates: an engine with IPv6 lists each port once per address family.
     const published = new Set((bindings ?? []).map((binding) => Number(binding.HostPort)));
     for (const port of published) {
       ports.push({

@@ -24,7 +24,7 @@ export type ObservedContainer = {
   dockerNetworks: string[];
   /** The host-mode ports that are currently bound. */
   hostPorts: NonNullable<TaskStatus["ports"]>;
-  /** The ports that the container listens on (open-ports.ts). Absent if they were not or could not be read. */
+  /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
   openPorts?: readonly string[];
 };
 
@@ -33,15 +33,18 @@ export type ObservedNetwork = {
   dockerId: string;
   name: string;
   networkId: string;
-  /** No other network of this engine can use these subnets while the network exists. */
+  /** The network's subnets. No other network on this engine can use them while this network exists. */
   subnets?: string[];
-  /** Set for a local-driver network (isNodeLocal in core/objects/network.ts). Otherwise this is an overlay's bridge. */
+  /**
+   * True for a network with a local driver, such as macvlan (isNodeLocal in core/objects/network.ts). Absent for the
+   * bridge of an overlay network.
+   */
   isLocal?: true;
 };
 
 export type Observed = {
-  /** Keyed by task ID. */
+  /** The task containers, by task ID. */
   containers: ReadonlyMap<string, ObservedContainer>;
-  /** Keyed by cluster network ID. */
+  /** The engine networks, by the ID of the cluster network that they implement. */
   networks: ReadonlyMap<string, ObservedNetwork>;
 };

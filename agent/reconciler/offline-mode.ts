@@ -1,6 +1,7 @@
 /**
- * Tracks whether a manager is reachable, and when offline mode starts. In offline mode the node restarts its own tasks
- * (local-restart.ts). The delay allows for a leader election, or for the first session after a boot.
+ * Tracks whether a manager is reachable. After OFFLINE_AFTER_MS without one, the node enters offline mode, in which it
+ * restarts exited tasks on its own (local-restart.ts). The delay leaves time for a leader election, or for the first
+ * connection after a boot.
  */
 import type { UnixMs } from "../../core/ids.ts";
 

@@ -1,4 +1,7 @@
-/** Publishes the task state that other nodes need while no manager is reachable, and stores when contact was lost. */
+/**
+ * While no manager is reachable, publishes the state of this node's tasks for other nodes to use, and stores the time
+ * at which contact with the managers was lost.
+ */
 import type { UnixMs } from "../../core/ids.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import type { DesiredSet } from "./desired-set.ts";
@@ -9,12 +12,19 @@ import type { TaskRecords } from "./task-records.ts";
 
 export type OfflineReports = {
   /**
-   * In offline mode, publishes the serving tasks if they changed. Otherwise returns when offline mode starts, if known.
+   * In offline mode, publishes which local tasks can receive traffic, if that has changed. If the managers are
+   * unreachable but offline mode has not started yet, returns the time at which it will.
    */
   publishServing(): UnixMs | undefined;
-  /** Publishes the names of the services that local tasks wait for after a reboot, if they changed. */
+  /**
+   * Publishes the names of the services that must be running before local tasks can restart after a reboot, if the list
+   * has changed.
+   */
   publishAwaited(): void;
-  /** Stores when contact was lost, so that an agent restart does not reset the `shoal.when-silent=stop` timer. */
+  /**
+   * Stores the time at which contact with the managers was lost. Tasks with the label `shoal.when-silent=stop` are
+   * stopped a fixed time after that, and an agent restart must not reset this timer.
+   */
   storeLossTime(): void;
 };
 

@@ -28,7 +28,10 @@ const TCPI_LAST_DATA_SENT = 44;
 const TCPI_LAST_DATA_RECV = 52;
 
 type Query = { protocol: number; states: number; extensions?: number };
-/** The states in which a response may be outstanding: ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT and LAST_ACK. */
+/**
+ * The query for TCP connections on which the server may still have a response to send: states ESTABLISHED, SYN_RECV,
+ * FIN_WAIT1, CLOSE_WAIT and LAST_ACK.
+ */
 const CONNECTIONS: Query = {
   protocol: 6,
   states: (1 << 1) | (1 << 3) | (1 << 4) | (1 << 8) | (1 << 9),
@@ -39,7 +42,7 @@ const KINDS = [
   { name: "tcp", protocol: 6, states: 1 << 10 },
   { name: "udp", protocol: 17, states: 1 << 7 },
 ] as const;
-/** The maximum number of datagrams in one dump. Each datagram holds a few hundred sockets. */
+/** The maximum number of netlink datagrams read for one query. Each datagram describes a few hundred sockets. */
 const DATAGRAMS_MAX = 1_000;
 
 /**
@@ -59,9 +62,10 @@ export function readOpenPorts(pid: number): string[] | undefined {
 }
 
 /**
- * Returns the time since data last moved on any TCP connection to a listening port: Infinity without connections,
- * `undefined` when it cannot be known. Loopback connections, such as health checks, do not count. This query walks
- * the host's connection table, so it is only used while a task drains.
+ * Returns the time since any inbound TCP connection of the container last sent or received data. Returns Infinity if
+ * there are no connections, and `undefined` if they cannot be read. Loopback connections, such as health checks, do not
+ * count. This query scans the host's whole connection table, so it is used only while draining a task's connections
+ * before a stop.
  */
 export function readConnectionIdleMs(pid: number): number | undefined {
   return withSockDiag(pid, (socket) => {

@@ -1,4 +1,7 @@
-/** One pass of the reconciler: observe the engine, report status changes and start the planned steps. */
+/**
+ * One iteration ("pass") of the reconciler loop: reads the engine's state, reports changed task statuses, and starts
+ * the container and network operations that are needed.
+ */
 import { assert } from "../../core/assert.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { DesiredSet } from "./desired-set.ts";
@@ -20,15 +23,21 @@ import type { StepRunner } from "./step-runner.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskStep } from "./task-step.ts";
 
-/** Limits the status changes of one task in one pass. A task passes through at most eight states. */
+/**
+ * The maximum number of status changes of one task in one iteration of the reconciler loop. It guards against an
+ * endless loop: a task goes through at most eight states.
+ */
 const REPORT_ROUNDS_MAX = 10;
 
-/** Values that the reconciler updates between passes. */
+/** Inputs that the reconciler updates between iterations of its loop. */
 export type PassInputs = {
   /** How far this host's clock is ahead of the cluster's. */
   aheadMs: number;
   elsewhere: readonly RemoteTask[] | undefined;
-  /** Set during a wipe, and called once no container, network or task record is left. */
+  /**
+   * Present while the node is removing everything to leave the cluster. Called once no container, network or stored
+   * task state is left.
+   */
   onWiped: (() => void) | undefined;
 };
 
@@ -47,7 +56,10 @@ export type PassDeps = {
   isStopped(): boolean;
 };
 
-/** Returns a function that runs one pass and resolves with the time at which the next pass is due, if any. */
+/**
+ * Returns a function that runs one iteration of the reconciler loop, and resolves with the time at which the next
+ * iteration is due, if any.
+ */
 export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const { ports, set, records, engine, steps, networks, look } = deps;
   const { alone, offline, processes, inputs, isStopped } = deps;
@@ -55,7 +67,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const noteHostEnds = ports.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
 
-  /** @throws {ClusterError} when the engine cannot be observed. */
+  /** @throws {ClusterError} if the engine's state cannot be read. */
   const pass = async (): Promise<UnixMs | undefined> => {
     const clusterId = set.now().settings?.clusterId;
     if (clusterId === undefined) return undefined; // The node has not received its settings yet.
@@ -75,7 +87,8 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   ): UnixMs | undefined => {
     const untouchable = () => steps.busyTaskIds().union(unansweredTaskIds);
     const wanted = set.now();
-    // Until a complete assignment set has arrived, a container of an unknown task may still be needed.
+    // Ignore the containers of unknown tasks until a manager has sent the full list of assignments, because those tasks
+    // may still be assigned to this node.
     const containers = journal.hasCompleteSet()
       ? seen.containers
       : new Map([...seen.containers].filter(([taskId]) => wanted.tasks.has(taskId)));
@@ -108,7 +121,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     return times.length > 0 ? Math.min(...times) : undefined;
   };
 
-  /** Applies report and forget steps until only engine steps remain, and returns that final plan. */
+  /**
+   * Applies the planned steps that only update or delete a task's stored status, and plans again until none are left.
+   * Returns the final plan, which contains only steps that call the engine.
+   */
   const reportAll = (input: PlanInput) => {
     let plan = planTasks(input);
     for (let round = 0; plan.steps.some(isRecordStep); round++) {
@@ -120,7 +136,8 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         if (!isRecordStep(step)) continue;
         const { taskId } = step;
         const before = records.all.get(taskId)?.status.state;
-        // The task has moved on, so its last attempt is no longer relevant.
+        // If the task changed state or is being deleted, discard the result and retry backoff of its last engine
+        // operation.
         if (step.type === "forget" || step.record.status.state !== before) {
           steps.attempts.delete(taskId);
         }

@@ -1,6 +1,7 @@
 /**
- * Compares the desired tasks with the observed containers, and plans at most one step per task plus the networks to
- * create and remove. A task with a step in progress is skipped until its container has been observed again.
+ * Compares the desired tasks with the containers that exist. Plans at most one step (an engine operation or a status
+ * report) per task, plus the networks to create and remove. A task with an operation in progress is skipped until its
+ * container has been inspected again.
  */
 import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -26,7 +27,7 @@ export type PlanInput = {
   networks: ReadonlyMap<string, Network>;
   records: ReadonlyMap<string, TaskRecord>;
   attempts: ReadonlyMap<string, Attempt>;
-  /** The tasks that have an engine step in progress. */
+  /** The tasks that have an engine operation (prepare, start, stop or remove) in progress. */
   busyTaskIds: ReadonlySet<string>;
   observed: Observed;
   dockerNetworkName(network: Network): string;
@@ -35,7 +36,10 @@ export type PlanInput = {
   nowMs: UnixMs;
   /** How far `nowMs` is ahead of the cluster's time. */
   aheadMs?: number | undefined;
-  /** When offline mode starts (offline-mode.ts). Absent while a manager is reachable. */
+  /**
+   * The time from which this node restarts exited tasks on its own (offline-mode.ts). Absent while a manager is
+   * reachable.
+   */
   aloneFromMs?: UnixMs | undefined;
   /** When contact with the managers was lost. */
   lostAtMs?: UnixMs | undefined;
@@ -69,7 +73,8 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       stopAtMs,
       heldUntilMs: task && heldAfterBoot(task, input),
     });
-    // A held start needs no timer: the other container's stop triggers the next pass.
+    // Delay the start while another container of the same stateful slot is running. No timer is needed, because that
+    // container's exit wakes the reconciler.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
     if (step && !isHeld) plan.steps.push(step);
     const nextMs = Math.min(wakeAtMs ?? Infinity, later(stopAtMs, input.nowMs));
@@ -79,14 +84,15 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
 }
 
 /**
- * Returns true if another container of the same stateful slot is running here, since both would write to one volume.
- * The managers wait for the old task to stop, but this node may have restarted it while offline.
+ * Returns true if the task belongs to a stateful service and another container of the same slot is running on this
+ * node. Both would write to the same volume. The managers normally wait for the old task to stop, but this node may
+ * have restarted it on its own while they were unreachable.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
   if (task.serviceLabels[STATEFUL_LABEL] !== "true") return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
   return [...observed.containers.values()].some(({ taskId, name, state }) => {
-    // A container with a step in progress may be starting right now.
+    // A container whose task has an engine operation in progress may be starting right now.
     const mayRun = state === "running" || busyTaskIds.has(taskId);
     if (taskId === task.id || !mayRun) return false;
     const other = tasks.get(taskId);
@@ -111,7 +117,8 @@ function offlineStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs |
   if (lostAtMs === undefined) return undefined;
   const afterMs = stopsAfterMs(task.serviceLabels);
   if (afterMs === undefined) return undefined;
-  // Prefer the time stored by a previous agent process, if contact was lost before the restart.
+  // Use the earlier of the two times. The task's record has the time stored by a previous agent process, if contact
+  // with the managers was lost before the agent restarted.
   return Math.min(records.get(task.id)?.lostAtMs ?? lostAtMs, lostAtMs) + afterMs;
 }
 
@@ -123,8 +130,9 @@ function dockerNetworksOf(task: Task, input: PlanInput): string[] {
 }
 
 /**
- * How long an unused overlay network is kept, because a replacement task usually follows soon. A local-driver network
- * is removed at once, because it may hold a resource that another needs, such as a macvlan's parent device.
+ * How long the bridge of an unused overlay network is kept, because a replacement task usually needs it again soon. A
+ * network with a local driver is removed at once, because it may occupy a resource that another network needs, such as
+ * a macvlan's parent device.
  */
 export const NETWORK_LINGER_MS = 30_000;
 
@@ -132,14 +140,14 @@ export type NetworkPlan = {
   create: Network[];
   /** The IDs of the networks to remove from the engine. */
   remove: string[];
-  /** When each network was last used, for the next plan. */
+  /** When each network was last used. Pass it to the next `planNetworks` call. */
   lastUsedMs: Map<string, UnixMs>;
   wakeAtMs?: UnixMs;
 };
 
 /**
- * Plans to create the networks that live tasks need and the engine lacks, and to remove unused networks. An overlay
- * network is removed NETWORK_LINGER_MS after it was first seen unused.
+ * Decides which engine networks to create and remove. A network is created if an active task needs it and it does not
+ * exist. An overlay network's bridge is removed NETWORK_LINGER_MS after it was first seen unused.
  */
 export function planNetworks(
   input: PlanInput & { lastUsedMs: ReadonlyMap<string, UnixMs> },

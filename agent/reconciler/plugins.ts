@@ -1,12 +1,13 @@
 /**
- * Manages the engine plugins of services with the `plugin` runtime. An installed plugin is presented to the task state
- * machine (task-step.ts) as a container: prepare installs it, start enables it and stop disables it.
+ * Manages the engine plugins of services with the `plugin` runtime. The task state machine (task-step.ts) treats an
+ * installed plugin like a container: prepare installs it, start enables it and stop disables it.
  *
  * Invariants:
- * P1. A plugin belongs to one task at a time: the live task that names it, or else the newest.
- * P2. Only plugins that a task installed are changed or removed. The task's record names the plugin before the
- * installation, and before a previous owner's record is deleted. A plugin that a user installed rejects the task.
- * P3. A plugin is installed only if the spec lists every privilege that it requests.
+ * P1. A plugin belongs to one task at a time: the active task whose spec names it, or else the newest such task.
+ * P2. Shoal changes or removes only plugins that a task installed. To track this, the plugin's name is stored in the
+ * task's record before the installation, and before a previous owner's record is deleted. If a user has installed a
+ * plugin with that name, the task is rejected.
+ * P3. A plugin is installed only if the spec lists every privilege that the plugin requests.
  *
  * Source: moby daemon/cluster/controllers/plugin/controller.go.
  */
@@ -71,7 +72,10 @@ export function hasNoPlugins(
   return true;
 }
 
-/** Returns updated records for the tasks that take over a plugin from a previous task (invariant P2). */
+/**
+ * Finds the tasks that take over an installed plugin from a previous task, and returns their records updated to name
+ * that plugin.
+ */
 export function takenOverPlugins(
   plugins: readonly EnginePlugin[],
   tasks: ReadonlyMap<string, Task>,
@@ -117,7 +121,10 @@ export function pluginContainers(
   return found;
 }
 
-/** Returns the task that owns a plugin: a live task before any other assigned task, then the newest. */
+/**
+ * Returns the ID of the task that owns a plugin. An active task is preferred over other assigned tasks, and a newer
+ * task over an older one.
+ */
 function ownerOf(
   name: string,
   tasks: ReadonlyMap<string, Task>,
@@ -140,7 +147,10 @@ function isLive(task: Task, record: TaskRecord | undefined): boolean {
   return isWanted && !isTaskDead(currentRecord(task, record).status.state);
 }
 
-/** Maps a plugin to a container state. `undefined` means that it does not match the spec yet and must be prepared. */
+/**
+ * Returns the container state that corresponds to the plugin's state, or `undefined` if the plugin does not match the
+ * spec yet and must be installed or updated.
+ */
 function stateOf(
   plugin: EnginePlugin,
   task: Task | undefined,
@@ -153,7 +163,8 @@ function stateOf(
     return !plugin.isEnabled && isAsWanted(plugin, spec) ? "created" : undefined;
   }
   if (plugin.isEnabled) return "running";
-  // A plugin that the spec wants disabled counts as running once its task is starting.
+  // If the spec asks for a disabled plugin, there is nothing to enable. Treat it as running once its task has reached
+  // the starting state.
   if (spec.disabled) return taskStateAtLeast(state, "starting") ? "running" : "created";
   return taskStateAtLeast(state, "running") ? "exited" : "created";
 }
@@ -162,7 +173,10 @@ function isAsWanted(plugin: EnginePlugin, spec: PluginSpec): boolean {
   return isFrom(plugin, spec) && (spec.env ?? []).every((line) => plugin.env.includes(line));
 }
 
-/** Compares by suffix too, because the engine returns fully qualified references. */
+/**
+ * Returns true if the plugin was installed from the spec's `remote`. A suffix match is accepted, because the engine
+ * returns fully qualified references.
+ */
 function isFrom({ reference }: EnginePlugin, { remote }: PluginSpec): boolean {
   return reference === withTag(remote) || reference.endsWith(`/${withTag(remote)}`);
 }

@@ -1,7 +1,7 @@
 /**
- * Polls the listening ports of starting containers, with an interval that grows with the container's age. Readiness is
- * therefore detected within a fifth of the startup time. A container that never listens costs about 40 polls in the
- * first 30 s and as many again over a day. Polling stops once the container listens.
+ * Polls starting containers to see which ports they listen on, and stops once they do. The interval grows with the
+ * container's age, so readiness is detected with a delay of at most a fifth of the container's startup time. A
+ * container that never listens costs about 40 polls in the first 30 s, and about 40 more over the next day.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";
@@ -13,7 +13,11 @@ import { currentRecord, type TaskRecord } from "./task-step.ts";
 const PERIOD_MS_MIN = 50;
 /** The poll interval, as a fraction of the time since the container started. */
 const PERIOD_SHARE = 0.15;
-/** For this long, a task without port history keeps waking the loop, so that an early update can use its history. */
+/**
+ * If nothing is known about the ports of the slot's previous task, the container is polled promptly for this long after
+ * its start, even once it counts as running. If the service is updated soon, the replacement task then knows which
+ * ports to wait for.
+ */
 const YOUNG_MS = 30_000;
 
 export type PortWatch = {
@@ -54,7 +58,8 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
         const looked = { ...container, openPorts: look.openPorts };
         seen.set(taskId, looked);
         const isNews = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
-        // In other cases the poll is not urgent, and waits for the next regular pass.
+        // Wake the reconciler for the next poll only if the task is new or is still waiting for a port. Otherwise the
+        // poll can wait until the reconciler runs anyway.
         if (isNews || listenWait(task, looked, nowMs)) wakes.push(look.nextAtMs);
       }
       looks = next;

@@ -1,7 +1,7 @@
 /**
- * Watches the first process of each task's container, so that an exit is noticed when the engine is down or hung. It
- * runs on its own timer, because the reconciler's loop may be blocked in an engine call. It only reports statuses
- * (`stepWithoutEngine`) and never touches a container.
+ * Watches the main process of each task's container, so that an exit is noticed even when the engine is down or hung.
+ * It runs on its own timer, because the reconciler's loop may be blocked in an engine call. It only updates task
+ * statuses (`stepWithoutEngine`) and never starts or stops a container.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { isTaskDead } from "../../core/objects/task.ts";
@@ -16,12 +16,16 @@ import type { DesiredSet } from "./desired-set.ts";
 const PERIOD_MS = 400;
 
 export type ProcessWatch = {
-  /** Stores the processes of running containers in their tasks' records, where a restarted agent finds them. */
+  /**
+   * Stores the PID and start time of each running container in its task's record, so that a restarted agent can keep
+   * watching the process.
+   */
   track(containers: Observed["containers"]): void;
   /**
-   * Checks that newly observed exits were not caused by an engine shutdown. The engine still responds on open
-   * connections while it stops its containers.
-   * @throws {ClusterError} unavailable if the engine is shutting down. The periodic check then handles these tasks.
+   * If containers have newly exited, checks that the cause was not an engine shutdown. This needs a fresh ping, because
+   * the engine keeps responding on open connections while it stops its containers.
+   * @throws {ClusterError} unavailable if the engine is shutting down. The process watch's own timer then updates these
+   * tasks.
    */
   confirmExits(containers: Observed["containers"]): Promise<void>;
   stop(): void;
@@ -42,7 +46,8 @@ export function startProcessWatch(options: {
 
   const hasExited = ({ process }: TaskRecord) => {
     if (!process) return false;
-    // The cheap PID check is enough while the engine works, because the engine reports the exits that it misses.
+    // While the engine is up, the cheap check that the PID exists is enough. If it misses an exit (a zombie or a reused
+    // PID), the engine reports that exit.
     if (!engine.outage() && probes.hasPid(process.pid)) return false;
     return probes.hasExited(process);
   };
@@ -70,7 +75,8 @@ export function startProcessWatch(options: {
       hasReported = true;
     }
     if (exits.size > 0 && !isEngineDown) void engine.probe();
-    // A new session waits for all statuses, and no observation will trigger that report while the engine is down.
+    // After connecting, the manager waits for a report of all task statuses. That report normally follows an inspection
+    // of all containers, which is impossible while the engine is down, so trigger it here.
     if (isEngineDown) records.allObserved();
     if (isEngineDown || hasReported) options.onChecked();
   };
@@ -84,7 +90,7 @@ export function startProcessWatch(options: {
         if (container.pid <= 0 || record.process?.pid === container.pid) continue;
         const process = probes.findProcess(container);
         if (!process) continue;
-        // An earlier engine shutdown does not apply to a new process.
+        // The container has a new process, so clear the time of any earlier engine shutdown.
         const { engineStoppedAtMs: _, ...rest } = record;
         records.put(taskId, { ...rest, process });
       }

@@ -24,26 +24,40 @@ export type ReconcilerInput =
   | { type: "assignments"; isComplete: boolean; put: AssignmentItem[]; removed: string[] }
   /** Requests the node's description. The response is `description`, or an error from the engine. */
   | { type: "describe" }
-  /** Requests the resource usage of the host and its tasks (../usage). `past` selects the history to include. */
+  /**
+   * Requests the resource usage of the host and its tasks (../usage). `past` also requests the usage history of the
+   * host ("host") or of one task (its ID).
+   */
   | { type: "use"; past?: string }
   /**
-   * Asks whether a standalone container's network is now safe from removal. Until the attachment's assignment has
-   * arrived, the network may be removed as unused. The response is `kept`.
+   * Asks whether the network that a standalone container is attaching to is now protected from removal. Until the
+   * reconciler has received the attachment from the leader, it may remove the network as unused. The response is
+   * `kept`.
    */
   | { type: "is-kept"; attachmentId: string }
-  /** Sent when a manager session opens. Every status is reported again after the next observation. */
+  /**
+   * Sent when the agent has connected to a manager. The reconciler then inspects the containers and reports every
+   * task's status again.
+   */
   | { type: "report-all" }
-  /** Sent when the manager session has closed. The reconciler also starts in this state. */
+  /**
+   * Sent when the connection to the manager has closed. At startup the reconciler also assumes that it is disconnected.
+   */
   | { type: "managers-lost" }
-  /** The known error of this host's clock, which is needed because cron schedules use the cluster's time. */
+  /** Reports how far this host's clock differs from the cluster's time, which cron schedules are based on. */
   | { type: "clock"; error: ClockError | undefined }
-  /** The state of other nodes' tasks for the services listed in an `awaited` message. */
+  /**
+   * Reports the state of other nodes' tasks, for the services that the reconciler asked about in an `awaited` message.
+   */
   | { type: "elsewhere"; tasks: RemoteTask[] }
-  /** Reports whether this node's site has other nodes that can supply images. */
+  /** Reports whether other nodes at this site (the same LAN) can supply images. */
   | { type: "site"; hasOthers: boolean }
-  /** Follows `image-wanted` once the registry has resolved the reference. */
+  /** Sent in response to `image-wanted`, once the registry has resolved the image reference. */
   | { type: "image-answered"; id: number }
-  /** Follows `image-wanted` once the site cache has supplied its layers. The engine can now pull the image. */
+  /**
+   * Sent in response to `image-wanted`, once the image cache shared by the nodes on this LAN has supplied the layers.
+   * The engine can now pull the image.
+   */
   | { type: "image-seeded"; id: number }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
   | { type: "wipe" }
@@ -64,30 +78,43 @@ export type ReconcilerOutput =
   | {
       type: "statuses";
       statuses: { taskId: string; status: TaskStatus }[];
-      /** True for the last batch that responds to `report-all`. */
+      /** True for the last batch of the full report that a `report-all` message requested. */
       areAll: boolean;
     }
-  /** In offline mode, the local tasks that are serving. Sent initially and after each change. */
+  /**
+   * Lists the local tasks that can receive traffic. Sent only while no manager is reachable: once at first, then after
+   * each change.
+   */
   | {
       type: "serving";
       taskIds: string[] /** `awaitingIds` are the tasks that have started but are not listening yet. */;
       awaitingIds?: string[];
     }
-  /** After a reboot without managers, the services that local tasks must wait for. */
+  /**
+   * Lists the services that must be running before local tasks can restart. Sent after a reboot, if no manager is
+   * reachable.
+   */
   | { type: "awaited"; serviceNames: string[] }
-  /** The cluster networks that now exist in the engine. The mesh then binds DNS and sets sysctls on their bridges. */
+  /**
+   * Lists the cluster networks that now exist in the engine. The overlay networking code then starts DNS listeners and
+   * sets sysctls on their bridges.
+   */
   | { type: "networks-present"; networkIds: string[] }
   /** The engine failed to create or remove a network. The reconciler retries, and the main thread logs the error. */
   | { type: "network-failed"; networkId: string; message: string }
   /**
-   * The engine is about to pull this image. Sent only if the site has other nodes. `auth` is an X-Registry-Auth value.
+   * The engine is about to pull this image. Sent only if other nodes on the same LAN could supply it. `auth` is an
+   * X-Registry-Auth value.
    */
   | { type: "image-wanted"; id: number; reference: string; auth?: string }
   /** The pull announced by `image-wanted` has succeeded or failed. */
   | { type: "image-pulled"; id: number }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
-  /** An engine outage has begun, or has ended (`undefined`). The next description reflects it. */
+  /**
+   * An engine outage has begun, or has ended (`outage` is undefined). The node's description includes the current
+   * outage.
+   */
   | { type: "engine-outage"; outage: EngineOutage | undefined }
   /** The node's description has changed, for example because the engine restarted with another version or labels. */
   | { type: "description-changed"; description: NodeDescription };

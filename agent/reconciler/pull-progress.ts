@@ -1,7 +1,7 @@
 /**
- * Tracks whether a pull is still downloading, from the engine's progress lines. Up to version 27, an engine with the
- * containerd image store reports nothing while it unpacks, which can take minutes. The stall timeout therefore applies
- * only while a layer is still missing.
+ * Tracks from the engine's progress lines whether an image pull is still downloading. The timeout for a stalled pull
+ * applies only during the download. Up to version 27, an engine with the containerd image store reports no progress
+ * while it unpacks layers, which can take minutes.
  */
 
 /** The fields that shoal reads from a progress line of POST /images/create. */

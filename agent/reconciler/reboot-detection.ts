@@ -1,6 +1,6 @@
 /**
- * Detects the containers that stopped because the host went down. That is not a task failure, so in offline mode they
- * restart without delay and without using up a restart attempt (local-restart.ts).
+ * Detects the containers that stopped because the host went down. That is not a task failure, so if no manager is
+ * reachable, the node restarts them without delay and without counting a restart attempt (local-restart.ts).
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
@@ -20,11 +20,14 @@ export function isFirstSinceBoot(path: string): boolean {
   }
 }
 
-/** For the first agent after a boot, returns a function that marks tasks stopped by the reboot in each observation. */
+/**
+ * Returns a function that marks the tasks that a host reboot has stopped. Call it with each snapshot of the containers.
+ * Used only by the first agent process after a boot.
+ */
 export function createRebootDetector(
   records: Pick<TaskRecords, "all" | "put">,
 ): (containers: Observed["containers"]) => void {
-  /** The tasks that were alive before the reboot and whose containers have not been observed yet. */
+  /** The tasks that were active before the reboot, and whose containers have not been inspected since. */
   const left = new Set(
     [...records.all].flatMap(([taskId, { status }]) => (isTaskDead(status.state) ? [] : [taskId])),
   );

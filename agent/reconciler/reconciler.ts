@@ -1,17 +1,18 @@
 /**
- * The control loop that runs this node's assigned tasks: observe, plan, execute. plan.ts makes every decision from the
- * observed state. Events, finished steps and new assignments only wake the loop.
+ * The control loop that runs this node's assigned tasks. Each iteration (a "pass") reads the engine's state, plans the
+ * next step of each task in plan.ts, and executes the steps. Decisions depend only on that state: engine events,
+ * finished steps and new assignments merely wake the loop.
  *
  * Invariants:
- * R1. Passes never overlap. A task has at most one engine step in progress, and its next step is planned only from an
- * observation that began after the previous step finished.
+ * R1. Passes never overlap. A task has at most one engine step in progress, and its next step is planned only from
+ * state that was read after the previous step finished.
  * R2. A status is written to node.db before it is reported.
- * R3. While the engine is unavailable, no engine step is planned and statuses depend only on container processes
- * (process-watch.ts). The same holds for a single task whose container cannot be inspected.
- * R4. Nothing is changed until the node knows its cluster ID, and nothing is removed until it has received a complete
- * assignment set.
- * R5. While no manager is reachable, exited tasks are restarted locally (local-restart.ts), so that a disconnected site
- * keeps its services, even after a power failure.
+ * R3. While the engine is unavailable, no engine step is planned, and statuses depend only on whether the containers'
+ * processes are alive (process-watch.ts). The same holds for a single task whose container cannot be inspected.
+ * R4. Nothing is changed until the node knows its cluster ID, and nothing is removed until it has received the full
+ * list of its assignments.
+ * R5. While no manager is reachable, exited tasks are restarted locally (local-restart.ts), so that disconnected nodes
+ * keep their services running, even after a power failure.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -52,31 +53,43 @@ export type ReconcilerDeps = ExecuteDeps & {
 
 export type Reconciler = {
   assignments(change: { isComplete: boolean; put: AssignmentItem[]; removed: string[] }): void;
-  /** @throws {ClusterError} unavailable when the engine is unreachable and no earlier description is stored. */
+  /**
+   * Returns the node's description.
+   * @throws {ClusterError} unavailable if the engine is unreachable and no earlier description is stored.
+   */
   describe(): Promise<NodeDescription>;
-  /** Returns the task containers that were running at the last observation. */
+  /** Returns the task containers that were running when the engine's state was last read. */
   running(): RunningContainer[];
   /** Returns the engine's data directory, or undefined until the engine has responded. */
   engineDataDir(): string | undefined;
-  /** Returns true if a standalone container's network is safe from removal (`is-kept` in protocol.ts). */
+  /**
+   * Returns true if the reconciler has received this attachment of a standalone container, and so will not remove its
+   * network as unused.
+   */
   keepsNetworkOf(attachmentId: string): boolean;
-  /** Reports every task status again, for a new manager session. */
+  /** Reports every task's status again. Called after the agent has connected to a manager. */
   reportAll(): void;
   /** Records that no manager is reachable. */
   managersLost(): void;
-  /** Updates the state of other nodes' tasks that local tasks wait for after a reboot. */
+  /**
+   * Updates the known state of tasks on other nodes. After a reboot, local tasks that depend on those tasks wait for
+   * them before restarting.
+   */
   runsElsewhere(tasks: readonly RemoteTask[]): void;
-  /** Updates the known error of this host's clock, which cron schedules correct for. */
+  /**
+   * Updates the known offset between this host's clock and the cluster's time, which is used to run cron jobs on time.
+   */
   followClock(error: ClockError | undefined): void;
   /**
    * Removes all task containers and networks, then clears node.db.
-   * @throws {ClusterError} deadline when something could not be removed. The records are then kept.
+   * @throws {ClusterError} deadline if a container or network could not be removed in time. The task records in node.db
+   * are then kept.
    */
   wipe(): Promise<void>;
   stop(): Promise<void>;
 };
 
-/** Wake-ups within this time are combined into one pass. */
+/** Requests to wake the reconciler loop within this time are combined into one iteration. */
 const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
@@ -148,7 +161,8 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     engineDataDir: engine.dataDir,
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);
-      // A change in progress may be a removal that was planned before the attachment arrived.
+      // Return false while an operation on the network is in progress: it may be a removal that was started before the
+      // attachment was known.
       return networkId !== undefined && !networks.isBusy(networkId);
     },
     reportAll: () => {
@@ -167,7 +181,8 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     },
     followClock: (error) => {
       inputs.aheadMs = Math.round(error?.aheadMs ?? 0);
-      // If the offset is only a guess, the cluster's time is at least the time of the last known cron run.
+      // If the clock offset is only a guess, limit it so that the estimated cluster time is not earlier than the last
+      // known cron run.
       if (error?.isGuess)
         inputs.aheadMs = Math.min(inputs.aheadMs, nowMs() - lastKnownRunMs(records.all));
       wake();
@@ -214,8 +229,8 @@ function notWiped({ containers, networks }: Observed): ClusterError {
 }
 
 /**
- * Runs `pass` when woken, at the time returned by the previous pass, and at least every RESYNC_PERIOD_MS. Passes never
- * overlap. `onFailure` returns the delay before a failed pass is retried.
+ * Calls `pass` when the loop is woken, at the time that the previous call returned, and at least every
+ * RESYNC_PERIOD_MS. Calls never overlap. If a call fails, `onFailure` returns the delay before the retry.
  */
 function startLoop(
   pass: () => Promise<UnixMs | undefined>,
@@ -256,7 +271,7 @@ function startLoop(
       else scheduleIn(WAKE_DELAY_MS);
     },
     isStopped: () => isStopped,
-    /** Resolves when the current pass has finished. */
+    /** Stops the loop. Resolves when the iteration in progress has finished. */
     stop: (): Promise<void> => {
       isStopped = true;
       clearTimeout(timer);

@@ -1,6 +1,7 @@
 /**
- * Encodes assignments for node.db. Secrets, mesh keys and tasks with registry credentials are encrypted with a per-node
- * key, stored in a separate file with mode 0600. Losing the key is like losing node.db: the managers resend everything.
+ * Encodes assignments for node.db. Secrets, the keys of encrypted networks, and tasks with registry credentials are
+ * encrypted with a per-node key, which is stored in a separate file with mode 0600. Losing that key is as harmless as
+ * losing node.db: the managers resend everything.
  */
 import { randomBytes } from "node:crypto";
 import {
@@ -38,7 +39,7 @@ export function openItemSealer(keyPath: string): ItemSealer {
       const text = stored.startsWith(SEALED_PREFIX)
         ? new TextDecoder().decode(openSealed(key, itemKey, stored.slice(SEALED_PREFIX.length)))
         : stored;
-      // The item may have been written by an older version.
+      // The stored JSON may come from an older shoal version, and may then lack newer fields.
       return JSON.parse(text) as AssignmentItem;
     },
   };
@@ -50,7 +51,8 @@ function isSecret(item: AssignmentItem): boolean {
 }
 
 /**
- * Reads or creates the key. A key of the wrong length comes from an interrupted write, was never used, and is replaced.
+ * Reads the key file, or creates it. A file of the wrong length is replaced: it comes from an interrupted write, so
+ * nothing was ever encrypted with it.
  */
 function readOrMakeKey(path: string): Uint8Array {
   try {

@@ -1,10 +1,13 @@
 /**
- * Asks the main thread to fetch an image through the site cache (agent/images/DESIGN.md) before the engine pulls it.
- * Does nothing if the node's site has no other nodes.
+ * Asks the main thread to fetch an image through the site cache before the engine pulls it. A site is a group of nodes
+ * on one LAN that share image downloads (agent/images/DESIGN.md). Does nothing if this node is alone at its site.
  */
 import type { ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
 
-/** Resolves when the engine should pull, and never rejects. `onAnswer` is called once the registry has responded. */
+/**
+ * Fetches an image through the cache shared by the nodes on this LAN. Resolves when the engine can start its own pull,
+ * and never rejects. `onAnswer` is called once the registry has responded.
+ */
 export type Seed = (
   wish: { reference: string; auth?: string },
   onAnswer: () => void,

@@ -1,6 +1,7 @@
 /**
- * Applies `shoal.depends-on` when tasks restart after a reboot without managers, as core/placement/start-order.ts does
- * for the first start. Job dependencies have already completed and are skipped. No task waits longer than AWAITED_MS.
+ * Orders task restarts by the `shoal.depends-on` label when the host has rebooted and no manager is reachable. (For a
+ * task's first start, the managers do this in core/placement/start-order.ts.) Dependencies on jobs are ignored, because
+ * those jobs have already completed. No task waits longer than AWAITED_MS.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { dependenciesOf } from "../../core/objects/start-order.ts";
@@ -8,16 +9,21 @@ import type { Task } from "../../core/objects/task.ts";
 import { hasStarted } from "../../core/placement/start-order.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** Long enough for most databases to finish crash recovery after a power failure. */
+/**
+ * The longest time that a task waits for its dependencies. Most databases finish crash recovery after a power failure
+ * within this time.
+ */
 export const AWAITED_MS = 60_000;
 
-/** A task on another node. `isServing` is reported by that node. */
+/** A task on another node. `isServing` is true if that node reports that the task can receive traffic. */
 export type RemoteTask = { serviceName: string; isServing: boolean };
 
 type Known = {
   tasks: ReadonlyMap<string, Task>;
   records: ReadonlyMap<string, TaskRecord>;
-  /** Other nodes' tasks of the awaited services. Absent until they are known. */
+  /**
+   * The tasks on other nodes that belong to services which local tasks depend on. Absent until those tasks are known.
+   */
   elsewhere?: readonly RemoteTask[] | undefined;
 };
 
@@ -31,7 +37,10 @@ export function awaitedServices({ tasks, records }: Known): string[] {
   return [...names].sort();
 }
 
-/** Returns how long to delay the restart of a task whose dependencies are not running, or undefined if they are. */
+/**
+ * If a service that the task depends on is not running yet, returns the time until which the task's restart is delayed.
+ * Otherwise returns undefined.
+ */
 export function heldUntilMs(
   task: Task,
   known: Known & { aloneFromMs: UnixMs },

@@ -1,13 +1,16 @@
 /**
- * Runs engine steps, at most one per task, and records each task's last attempt. A step that fails or has no effect is
- * retried with backoff.
+ * Runs the steps that call the engine (prepare, start, stop, remove), at most one per task at a time, and records the
+ * result of each task's last attempt. A step that fails or has no effect is retried with backoff.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { StepOutcome, DesiredNodeState } from "./execute.ts";
 import type { Attempt, EngineStep } from "./task-step.ts";
 
-/** The concurrency limit for each kind of step. Separate limits keep slow pulls from delaying stops. */
+/**
+ * The concurrency limit for each kind of task operation. With separate limits, slow image pulls during `prepare` cannot
+ * delay stops.
+ */
 const STEPS_MAX = { prepare: 8, start: 8, stop: 16, remove: 8 };
 
 export type FinishedStep = { taskId: string; step: EngineStep; outcome: StepOutcome };
@@ -15,17 +18,28 @@ export type FinishedStep = { taskId: string; step: EngineStep; outcome: StepOutc
 export type StepRunner = {
   attempts: Map<string, Attempt>;
   busyTaskIds(): Set<string>;
-  /** Starts a step, unless its kind is at the concurrency limit. A skipped step is planned again in a later pass. */
+  /**
+   * Starts a step, unless too many steps of its kind are running. In that case it does nothing, and the reconciler
+   * plans the step again later.
+   */
   begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): void;
-  /** Takes the steps that have finished. Their tasks stay busy until `observed` is called. */
+  /**
+   * Returns the steps that have finished since the last call. Their tasks cannot start another step until `observed` is
+   * called.
+   */
   takeEnded(): FinishedStep[];
-  /** Puts finished steps back after a failed observation. */
+  /** Undoes `takeEnded`. Called if the engine's state could not be read afterwards. */
   giveBack(ended: FinishedStep[]): void;
-  /** Records that a step's effect was observed, so that its task can have another step. */
+  /**
+   * Records that the task's container was inspected after its step finished, so that the task can start its next step.
+   */
   observed(ended: FinishedStep, isKnown: boolean): void;
-  /** Aborts the prepare steps of tasks that should stop. */
+  /** Aborts the `prepare` operations in progress, such as image pulls, of tasks that should no longer run. */
   abortUnwanted(wanted: DesiredNodeState): void;
-  /** Clears the backoff of prepare steps, because a missing dependency may have arrived. */
+  /**
+   * Clears the retry backoff of failed `prepare` operations, because a missing network, secret or config may now be
+   * available.
+   */
   hastenPreparations(): void;
 };
 
@@ -38,7 +52,8 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     const last = attempts.get(taskId);
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();
-    // Record successful steps too: if the same step is planned again, it had no effect and needs a backoff.
+    // Record the attempt even if it succeeded. If the same operation is needed again, it had no effect, and the retry
+    // needs a backoff.
     attempts.set(taskId, {
       step: step.type,
       message:

@@ -1,36 +1,45 @@
 /**
- * The task transitions that need no response from the engine, decided from the container's process alone.
+ * Updates a task's status when the engine does not respond, based only on whether the container's process is alive.
  *
- * An exit first sets `hasExited`, which takes the task out of the load balancers. The task fails only later, because
- * only the engine knows the exit code, and a job that succeeded during an engine restart must not run again.
+ * When the process exits, the status first gets the `hasExited` flag, which removes the task from the load balancers.
+ * The task is marked as failed only later, because only the engine knows the exit code, and a job that succeeded during
+ * an engine restart must not run again.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../core/objects/task.ts";
 import { shouldRun } from "../../core/placement/slot.ts";
 import { ENDED_WITH_ENGINE, type TaskRecord } from "./task-step.ts";
 
-/** The delay before reporting `hasExited`. A working engine reports the exit sooner, which saves a status update. */
+/**
+ * How long after a container's process exits the task is reported with `hasExited`, which removes it from the load
+ * balancers. A working engine reports the exit within this time, so the extra status update is usually not needed.
+ */
 const WITHDRAW_AFTER_MS = 300;
 /**
- * The delay before failing a task, so that the leader learns of the outage first and schedules the replacement
- * elsewhere.
+ * During an engine outage, how long after a container's process exits its task is marked as failed. The delay lets the
+ * leader learn of the outage first, so that it schedules the replacement on another node.
  */
 const FAIL_AFTER_MS = 1_000;
-/** How long to wait for an exit code that decides whether the task is replaced. */
+/** How long to wait for the engine to report a container's exit code, if the restart policy depends on that code. */
 export const EXIT_CODE_WAIT_MS = 30_000;
-/** Jobs wait longer, to outlast a slow engine upgrade: they serve no requests, and a second run may do harm. */
+/**
+ * How long to wait for a job's exit code. It is long enough to outlast a slow engine upgrade, because a job serves no
+ * requests and running it a second time may do harm.
+ */
 export const JOB_EXIT_CODE_WAIT_MS = 300_000;
 
 export type ProcessSituation = {
   /** Time since the exit was noticed; `undefined` while the process runs or is unknown. */
   exitedForMs: number | undefined;
   isEngineDown: boolean;
-  /** The engine is stopping or restarting without live-restore, which stops every container. */
+  /** True if the engine is stopping or restarting without live-restore, which stops every container. */
   stopsContainers: boolean;
   nowMs: UnixMs;
 };
 
-/** Returns the next record of a task that is not dead, or `undefined` if it stays as it is. */
+/**
+ * Returns the updated record of an active task based on the state of its process, or `undefined` if nothing changes.
+ */
 export function stepWithoutEngine(
   task: Task,
   record: TaskRecord,
@@ -40,7 +49,7 @@ export function stepWithoutEngine(
   const { status } = record;
   const end = (next: Pick<TaskStatus, "state" | "message" | "err">): TaskRecord => {
     const { hasExited: _, isAwaitingPorts: __, err: ___, container, ...facts } = status;
-    // Docker also uses 255 for a container whose exit code was lost.
+    // The real exit code is unknown. Use 255, as Docker does for a container whose exit code was lost.
     const ended = container && {
       container: exitedForMs === undefined ? container : { ...container, pid: 0, exitCode: 255 },
     };
@@ -53,7 +62,8 @@ export function stepWithoutEngine(
 
   const isJob = task.jobIteration !== undefined;
   const hasEndedWithEngine = record.engineStoppedAtMs !== undefined;
-  // If no process was recorded, the engine may still have started the container just before it stopped.
+  // If no process was recorded, assume that a starting task may have exited: the engine may have started its container
+  // just before shutting down.
   const mayHaveExited = record.process
     ? exitedForMs !== undefined
     : taskStateAtLeast(status.state, "starting");

@@ -3,7 +3,10 @@ import type { EngineDns } from "../host/engine-dns.ts";
 import { ENGINE_RESOLVER } from "../../net/dns/resolv-conf-redirect.ts";
 import { isNdotsOption, resolvConf } from "../specs/render/resolv-conf.ts";
 
-/** The libc default. It replaces an empty option list, which the engine would fill with the host's options. */
+/**
+ * A resolver option that equals the libc default and so has no effect. It is used in place of an empty option list,
+ * which the engine would fill with the host's options.
+ */
 const NEUTRAL_OPTION = "attempts:2";
 
 export type TaskDns = {
@@ -15,7 +18,7 @@ export type TaskDns = {
 
 export function taskDns(input: {
   config: { Nameservers?: string[]; Search?: string[]; Options?: string[] } | undefined;
-  /** The search domains and options of a container that sets none. */
+  /** The default search domains and options, used if the service sets none. */
   inherited: Pick<EngineDns, "search" | "options">;
   /** The gateway of the task's first overlay network, where the node's DNS server listens. */
   gateway: string | undefined;
@@ -23,20 +26,22 @@ export function taskDns(input: {
 }): TaskDns {
   const { config, inherited, gateway, isInternalOnly } = input;
   const own = config?.Options ?? [];
-  // Without an overlay network, use the user's servers directly. With one, the node's DNS server forwards to them.
+  // Without an overlay network, the container uses the service's DNS servers directly. With an overlay network, it uses
+  // this node's DNS server, which forwards to those servers.
   if (gateway === undefined) return { servers: config?.Nameservers ?? [], options: own };
   const options = own.length > 0 ? own : inherited.options;
   const search = config?.Search?.length ? config.Search : inherited.search;
-  // With any ndots option, even ndots:0, the engine's resolver does not forward single-label names such as service
-  // names. So the engine gets the options without ndots, and the container gets its own file with it.
+  // If any ndots option is set, even ndots:0, the engine's resolver does not forward single-label names such as service
+  // names. So ndots is removed from the options passed to the engine, and is set in a resolv.conf that is mounted into
+  // the container instead.
   const rest = options.filter((option) => !isNdotsOption(option));
   const hasNdots = rest.length < options.length;
   const settings = {
     servers: [gateway],
     options: hasNdots ? (rest.length > 0 ? rest : [NEUTRAL_OPTION]) : own,
   };
-  // Bypass the engine's resolver: engines 23.0.11, 25.0.5, 26.0 and some later ones do not forward from internal
-  // networks.
+  // If all networks are internal, bypass the engine's resolver. Engines 23.0.11, 25.0.5, 26.0 and some later versions
+  // do not forward DNS queries from internal networks.
   if (isInternalOnly)
     return { ...settings, resolvConf: resolvConf([gateway], { search, options }) };
   return hasNdots

@@ -1,8 +1,9 @@
 /**
  * Stores each task's secrets, configs and resolv.conf in a tmpfs directory, from which they are bind-mounted read-only.
  *
- * The files are written before the container is created, and again before it starts because a reboot empties the tmpfs.
- * They are deleted before the container is, so an interrupted removal leaves a container that triggers a retry.
+ * The files are written before the container is created, and again before it starts, because a reboot empties the
+ * tmpfs. On removal, the files are deleted first. If the removal is interrupted, the container still exists, so the
+ * reconciler retries and no files are left behind.
  */
 import { chmodSync, chownSync, mkdirSync, rmSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -23,7 +24,10 @@ const TMPFS_MAGIC = 0x0102_1994;
 /** The size limit for the files of all tasks. A secret has at most 500 KB, and a config 1000 KB. */
 const TMPFS_SIZE = "256m";
 
-/** @param root created if missing. A tmpfs is mounted there unless the path is already on one. */
+/**
+ * @param root the parent directory for all tasks' files. It is created if missing, and a tmpfs is mounted on it unless
+ * it is already on a tmpfs.
+ */
 export function createTaskFiles(root: string): TaskFiles {
   const dirOf = (taskId: string) => {
     assert(/^[A-Za-z0-9_-]+$/.test(taskId), `Task ID "${taskId}" must be a plain file name`);

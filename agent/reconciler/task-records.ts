@@ -1,6 +1,7 @@
 /**
- * Keeps each task's record in memory and in node.db, and batches status reports to the managers. Only a task's latest
- * status is sent, because short-lived intermediate states are of no use to them.
+ * Keeps each task's record (its status and this node's own notes on it) in memory and in node.db, and sends statuses to
+ * the managers in batches. Only a task's latest status is sent, because the managers do not need short-lived
+ * intermediate states.
  */
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { LocalStore } from "./local-store.ts";
@@ -8,20 +9,25 @@ import type { ReconcilerOutput } from "./protocol.ts";
 import { reportedStatus } from "./local-restart.ts";
 import type { TaskRecord } from "./task-step.ts";
 
-/** The minimum time between two batches. The first status after a quiet period is sent immediately. */
+/**
+ * The minimum time between two batches of status reports. The first status after a quiet period is sent immediately.
+ */
 const STATUS_PERIOD_MS = 50;
 const STATUS_BATCH_MAX = 500;
 
 export type TaskRecords = {
   all: ReadonlyMap<string, TaskRecord>;
-  /** Stores a record without reporting it. */
+  /** Stores a task's record without reporting its status to the managers. */
   put(taskId: string, record: TaskRecord): void;
   /** Stores a record, then queues its status for reporting. */
   report(taskId: string, record: TaskRecord): void;
   forget(taskId: string): void;
-  /** Requests a report of all statuses after the next observation. Stored statuses may predate this agent process. */
+  /**
+   * Requests that all statuses be sent to the managers. The report waits for the next `allObserved` call, because
+   * statuses stored by an earlier agent process may be outdated.
+   */
   requestFullReport(): void;
-  /** Signals that all tasks were observed, and sends the full report if one was requested. */
+  /** Signals that the status of every task is up to date, and sends all statuses if `requestFullReport` was called. */
   allObserved(): void;
   clear(): void;
   stop(): void;

@@ -1,13 +1,14 @@
 /**
- * The task state machine: decides a task's next step from its assignment, its record, its observed container and the
- * last attempt. It is level-triggered, so the decision never depends on how the current state was reached.
+ * The task state machine. It decides a task's next step from the task as assigned by the managers, this node's stored
+ * record of it, the state of its container and the result of the last engine call. It is level-triggered, so the
+ * decision never depends on how the current state was reached.
  *
  * Invariants:
  * T1. While a manager is reachable, a status only moves forward and a terminal status is final.
- * T2. A container is started once, except for restarts in offline mode (local-restart.ts). A container that is removed
- * before its start is created again.
+ * T2. A container is started once, unless the node restarts it while no manager is reachable (local-restart.ts). A
+ * container that is removed before its start is created again.
  * T3. A container is kept as long as its task is assigned, even after it exits, for its logs and history.
- * T4. A dead or unassigned task has no running container: the container is stopped with its grace period.
+ * T4. A terminated or unassigned task has no running container: the container is stopped with its grace period.
  * T5. An error before the `starting` state rejects the task. A later error fails it.
  *
  * Source of the states and messages: SwarmKit agent/exec/controller.go Do, moby
@@ -35,7 +36,10 @@ import {
   type LocalRestarts,
 } from "./local-restart.ts";
 
-/** Steps that change the engine. A step's success is confirmed by observation, never by the engine's response. */
+/**
+ * The operations on a task that call the Docker Engine. Success is confirmed by inspecting the container afterwards,
+ * never by the engine's response.
+ */
 export type EngineStep =
   /** Creates whatever is missing: networks, image, volumes, files, the container and its network attachments. */
   | { type: "prepare"; taskId: string }
@@ -55,8 +59,8 @@ export type TaskStep =
 export type TaskRecord = {
   status: TaskStatus;
   /**
-   * Set before an unhealthy container is stopped. The engine shows every stopped container with a health check as
-   * unhealthy, so the reason for the stop would otherwise be lost.
+   * True if the container is being stopped because it was unhealthy. This is stored before the stop, because afterwards
+   * the engine shows every container with a health check as unhealthy.
    */
   isUnhealthy?: boolean;
   /**
@@ -65,28 +69,40 @@ export type TaskRecord = {
   warning?: string;
   /** For a plugin task, the plugin that it installed or was about to install (plugins.ts). */
   plugin?: string;
-  /** Present once this node has restarted the task locally. */
+  /** The restarts that this node performed on its own while no manager was reachable. Absent if there were none. */
   again?: LocalRestarts;
   /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
-  /** When an engine without live-restore stopped. A container started before then has failed, even with exit code 0. */
+  /**
+   * The time at which the engine shut down without live-restore. A container started before that time was stopped by
+   * the shutdown, so its task fails even if the exit code is 0.
+   */
   engineStoppedAtMs?: UnixMs;
   /** For a job, the cluster time at which its run ended. */
   overAtMs?: UnixMs;
-  /** When contact with the managers was lost. Stored only for tasks with `shoal.when-silent=stop`. */
+  /**
+   * When this node lost contact with the managers. Stored only for tasks with the label `shoal.when-silent=stop`, which
+   * the node stops after a time without contact.
+   */
   lostAtMs?: UnixMs;
 };
 
-/** The result of a task's last engine step. It is cleared when the task's state changes. */
+/**
+ * The result of a task's last engine operation (prepare, start, stop or remove). It is cleared when the task's state
+ * changes.
+ */
 export type Attempt = {
   step: EngineStep["type"];
   /** The error message, usually the engine's own. */
   message: string;
   /** True if a retry cannot succeed, so the task fails. */
   isFatal: boolean;
-  /** True if the engine was unavailable, which never fails the task, however long it lasts. */
+  /**
+   * True if the operation failed because the engine was unavailable. That never fails the task, however long the outage
+   * lasts.
+   */
   isEngineAway: boolean;
   /** True if the container had been removed before the step ran. */
   isContainerGone?: boolean;
@@ -113,11 +129,17 @@ export type TaskSituation = {
   record?: TaskRecord | undefined;
   container?: ObservedContainer | undefined;
   attempt?: Attempt | undefined;
-  /** When offline mode starts (offline-mode.ts). Absent while a manager is reachable. */
+  /**
+   * The time from which this node restarts exited tasks on its own (offline-mode.ts). Absent while a manager is
+   * reachable.
+   */
   aloneFromMs?: UnixMs | undefined;
   /** When the task must stop because no manager is reachable (core/objects/when-silent.ts). */
   stopAtMs?: UnixMs | undefined;
-  /** A local restart is delayed until this time, because a dependency is not running yet. */
+  /**
+   * If this node is about to restart the task on its own, the time until which it waits for a dependency that is not
+   * running yet.
+   */
   heldUntilMs?: UnixMs | undefined;
   /** The names of the engine networks that the container must be attached to. */
   wantedDockerNetworks: readonly string[];
@@ -129,7 +151,10 @@ export type TaskSituation = {
   aheadMs?: number | undefined;
 };
 
-/** The next step, or the time at which to check again, or neither. */
+/**
+ * The decision for one task: a step to perform now, a time at which to check again, or neither if there is nothing to
+ * do.
+ */
 export type StepDecision = { step?: TaskStep; wakeAtMs?: UnixMs };
 
 /** Decides a task's next step. `taskId` is a separate parameter because an unassigned task has no Task object. */
@@ -145,7 +170,8 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
 
   if (isTaskDead(state)) {
     if (container?.state === "running") return stop(situation, container);
-    // A terminal status set by the managers, such as rejected or orphaned, is accepted without being reported back.
+    // If the managers set the terminal status themselves, such as rejected or orphaned, accept it without reporting it
+    // back.
     return stepDead(task, record, situation);
   }
   if (task.desiredState === "shutdown" || task.desiredState === "remove") {
@@ -204,8 +230,9 @@ function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituati
 }
 
 /**
- * Returns the record with the more advanced of the local status and the managers' status, which is ahead if node.db was
- * lost. After a local restart the local status wins, because the managers do not know that it went back.
+ * Returns the task's record with the more advanced of two statuses: the one stored on this node and the one that the
+ * managers have. The managers' status can be ahead if node.db was lost. If this node has restarted the task on its own,
+ * the local status wins, because the managers do not know about the restart.
  */
 export function currentRecord(task: Task, record: TaskRecord | undefined): TaskRecord {
   if (!record) return { status: task.status };
@@ -242,7 +269,8 @@ function stepMissing(
 function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { container, attempt } = situation;
   if (!container) {
-    // A missing container may have run already, so recreate it only if the last attempt shows that it never started.
+    // The container may have run before it was removed, and a task must not run twice. Recreate it only if the last
+    // engine operation shows that it never started.
     const neverRan = attempt?.step === "prepare" || attempt?.isContainerGone === true;
     const again = neverRan ? stepMissing(task, record, situation) : undefined;
     return again ?? fail(task, record, situation, goneText(task));
@@ -257,8 +285,8 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       return stepListening(task, record, situation, container);
     case "exited":
       if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
-      // Without a health check the task passes through `running`. With one, it never became healthy and skips that
-      // state.
+      // The container exited before it was seen running. Without a health check, report `running` first and the exit
+      // next. With a health check, the container never became healthy, so report the exit directly.
       return container.health === undefined
         ? report(task, record, situation, { state: "running", message: "started" })
         : finish(task, record, situation, container);
@@ -283,7 +311,7 @@ function stepStart(
   );
 }
 
-/** After this long, a starting task reports which ports it is waiting for. */
+/** If a starting task is still not listening after this long, its error field lists the ports that are not open yet. */
 const SILENT_WAIT_MS = 5_000;
 
 function stepListening(
@@ -296,7 +324,8 @@ function stepListening(
   const wait = listenWait(task, container, nowMs);
   if (!wait) return report(task, record, situation, { state: "running", message: "started" });
   const { message, err, atMs } = record.status;
-  // Report this at once, because a program may look up its peers in DNS before it listens.
+  // Report `isAwaitingPorts` at once, which adds the task to DNS. Some programs look up their peers in DNS before they
+  // start listening.
   const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
   if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
   const sayAtMs = atMs + SILENT_WAIT_MS;
@@ -323,7 +352,8 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
     JSON.stringify(status.ports ?? []) !== JSON.stringify(container.hostPorts) ||
     JSON.stringify(status.portsSeen) !== JSON.stringify(facts.portsSeen);
   if (!isChanged) return {};
-  // Report the new details with the same state, for example after a manual restart or when a port has opened.
+  // The task is still running, but its details have changed, for example after a manual container restart or because a
+  // port has opened. Report them.
   const { hasExited: _, ...running } = status;
   const kept = status.container?.pid === container.pid ? status : running;
   return reportStep(task, { ...record, status: { ...kept, ...facts } });

@@ -1,15 +1,19 @@
 /**
- * Delays the stop of a withdrawn task until its inbound TCP connections have closed, up to a timeout.
+ * Delays the stop of a task that has been removed from the load balancers until its inbound TCP connections have
+ * closed, up to a timeout.
  *
- * A connection that has been silent for the whole timeout is not waited for: a request on it has had that much time
- * already, and an idle connection pool would otherwise delay every update. The direction of the last packet cannot
- * identify a pending request, because TLS and HTTP/2 servers send data before their response.
+ * Connections that have been idle for the whole timeout are ignored. A request on such a connection has already had
+ * that much time, and an idle connection pool would otherwise delay every update. The direction of the last packet
+ * cannot show whether a request is pending, because TLS and HTTP/2 servers send other data before their response.
  */
 import { readConnectionIdleMs } from "./open-ports.ts";
 
 const POLL_MS = 100;
 
-/** Resolves at once when the connections of the process cannot be read, for example because it has exited. */
+/**
+ * Waits until the container's inbound connections are closed or idle, for at most `timeoutMs`. Returns at once if the
+ * connections cannot be read, for example because the process has exited.
+ */
 export async function drainConnections(pid: number, timeoutMs: number): Promise<void> {
   const deadlineMs = performance.now() + timeoutMs;
   while (performance.now() < deadlineMs) {

@@ -1,7 +1,7 @@
 /**
  * Prevents two stacks from sharing a volume through a name collision: volume `eu_data` of stack `shop` and volume
- * `data` of stack `shop_eu` are both named `shop_eu_data`. Only the node can detect this, because volumes outlive their
- * stacks.
+ * `data` of stack `shop_eu` are both named `shop_eu_data`. The managers cannot detect this, because a volume stays on
+ * its node after its stack is removed.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";

@@ -28,8 +28,8 @@ const TASK_FILES_DIR = "/run/shoal/tasks";
 /** A marker file that exists once a reconciler has run since the last boot. */
 const BOOT_MARK = "/run/shoal/has-run";
 /**
- * The default underlay MTU, that of Ethernet. If the path to another node has a lower MTU, the host reports that to its
- * containers through path MTU discovery, like any router.
+ * The assumed MTU of the network between nodes: Ethernet's 1500 bytes. If the path to another node has a lower MTU, the
+ * host reports that to its containers through path MTU discovery, like any router.
  */
 const UNDERLAY_MTU = 1_500;
 

@@ -1,6 +1,6 @@
 /**
- * Filters the local engine's containers and events for limited roles: they see only the containers of tasks, and
- * stack-scoped users only those of their stacks.
+ * Filters the local engine's containers and events for non-admin users. They see only containers that belong to tasks.
+ * A user who is restricted to certain stacks sees only the task containers of those stacks.
  */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -13,7 +13,10 @@ import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { type Caller, isInStackScope } from "../../specs/access.ts";
 
 const SERVICE_ID_LABEL = "com.docker.swarm.service.id";
-/** Longer events are dropped, because an event must be buffered whole before it can be checked. */
+/**
+ * The size limit of one engine event. Larger events are dropped, because an event must be buffered whole before it can
+ * be filtered.
+ */
 const EVENT_BYTES_MAX = 1024 * 1024;
 const LF = 0x0a;
 /** Begins each record of application/json-seq (RFC 7464). */
@@ -21,14 +24,15 @@ const RECORD_SEPARATOR = 0x1e;
 
 type Ports = Pick<ApiDeps, "logs">;
 
-/** Returns whether a limited user may see a container of the local engine. */
+/** Returns true if a non-admin user may see this container of the local engine. */
 export function isVisibleContainer(
   ports: Ports,
   { stacks }: Caller,
   names: readonly string[],
   labels: Labels,
 ): boolean {
-  // Labels alone are no proof: a container inherits them from an image that was committed from a task.
+  // Check the container's name as well as its labels, because any container inherits task labels from an image that was
+  // committed from a task's container.
   const name = labels[TASK_NAME_LABEL];
   const isTask = labels[TASK_ID_LABEL] !== undefined && name !== undefined;
   if (!isTask || !names.some((one) => one === name || one === `/${name}`)) return false;
@@ -51,7 +55,10 @@ function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
   }
 }
 
-/** Nodes and shared networks are visible to every user. */
+/**
+ * Returns true if a user who is restricted to `stacks` may see the event. Events of nodes, and of networks that belong
+ * to no stack, are visible to every user.
+ */
 export function isVisibleEvent({ type, stack }: ClusterEvent, stacks: Caller["stacks"]): boolean {
   return type === "node" || (type === "network" && stack === "") || isInStackScope(stack, stacks);
 }
@@ -84,7 +91,7 @@ export function visibleEngineEvents(
         rest = rest.subarray(end + 1);
         if (isVisible(line)) kept.push(line);
       }
-      // The rest of an oversized line is not valid JSON, so it is dropped too when it arrives.
+      // Drop an oversized line. Its remainder arrives later and is dropped too, because it is not valid JSON.
       if (rest.length > EVENT_BYTES_MAX) rest = Buffer.alloc(0);
       if (kept.length > 0) return Buffer.concat(kept);
     }

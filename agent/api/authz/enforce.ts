@@ -1,10 +1,12 @@
 /**
- * Enforces roles in the proxy: a request that the user may not make reaches no server. Handlers receive the caller's
- * identity, and write-policy.ts checks the changes that they propose.
+ * Enforces user roles in the API proxy, which rejects a forbidden request before it reaches the engine or shoal's API
+ * server. For allowed requests, the route handler receives the caller's identity, and write-policy.ts checks the
+ * changes that the handler makes.
  *
- * Entering a container (exec, attach, cp, port forwarding) grants everything the container can do. Limited users may
- * therefore enter only task containers that are in their stacks and have no host access, and may not start a privileged
- * exec. Reads are limited to the task containers in their stacks. Any other container is reported as not found.
+ * Entering a container (exec, attach, cp, port forwarding) gives the user all of the container's privileges. Non-admin
+ * users may therefore enter only task containers that are in their stacks and have no access to the host, and may not
+ * start a privileged exec. They can read only the task containers in their stacks. Any other container is reported as
+ * not found.
  */
 import type { RequestHead } from "../../../net/http/framing.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -36,7 +38,11 @@ import type { ContainerAudit } from "../remote/audit.ts";
 /** Number of recent exec instances whose creator is remembered. */
 const EXECS_MAX = 10_000;
 
-/** Inspections of the local engine's own objects. `docker inspect NAME` tries each kind until one is not a 404. */
+/**
+ * Matches requests that inspect an image, plugin or volume of the local engine. They are denied with 404 instead of
+ * 403, because `docker inspect NAME` tries each kind of object in turn and stops at the first response that is not a
+ * 404.
+ */
 const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))$/;
 
 type Choose = NonNullable<ProxyUpstreams["choose"]>;
@@ -48,18 +54,24 @@ export type EnforcerDeps = {
 };
 
 /**
- * Returns a function that builds the proxy configuration for a user. Without `ports`, limited users cannot access any
- * container.
+ * Returns a function that builds the proxy configuration which enforces one user's role. If the `ports` dependencies
+ * are omitted, non-admin users cannot access any container.
  */
 export function createRoleEnforcer(
   upstreams: ProxyUpstreams,
   requiredRole: (request: RequestHead) => Promise<Access>,
   ports?: EnforcerDeps,
 ): (caller: Caller) => ProxyUpstreams {
-  /** Maps exec IDs to their creators. Knowing an ID is not enough to use it, because every viewer can see the IDs. */
+  /**
+   * Maps each exec ID to the user who created it. Only that user may use the exec instance, because even read-only
+   * users can see exec IDs.
+   */
   const execs = createRecent<string>(EXECS_MAX);
 
-  /** Forwards the request by container ID, because an unrelated local container could have the requested name. */
+  /**
+   * Forwards an authorized request, addressing the container by ID. An unrelated local container could have the name
+   * that the user gave.
+   */
   const pass = async (
     found: FoundContainer | undefined,
     call: ContainerCall,
@@ -114,7 +126,7 @@ export function createRoleEnforcer(
       if (isAmbiguous(request.target)) return AMBIGUOUS_PATH;
       const needed = await requiredRole(request);
       if (!isAtLeast(caller.access, needed)) return rejectRoute(caller, request, needed);
-      // HEAD is granted with GET, and its status alone would show that a container exists.
+      // Check HEAD like GET, because even the status code of a HEAD response reveals whether a container exists.
       const method = request.method === "HEAD" ? "GET" : request.method;
       const call = containerCall(method, request.target);
       if (call) return work(caller, call, args, needed === "look");
@@ -130,17 +142,21 @@ const AMBIGUOUS_PATH: ProxyRejection = {
 };
 
 /**
- * Returns whether the upstream servers could split the path differently from the role check, which would authorize one
- * route and serve another. URL parsers read a backslash as a slash, and only some decode `%2F`.
+ * Returns true if the path contains a backslash or an escaped slash (`%2F`). Servers differ in whether they treat these
+ * as path separators, so the role check could authorize one route while the server runs another.
  */
 function isAmbiguous(target: string): boolean {
   const [path = ""] = target.split("?");
-  // Image names contain slashes, and these requests go to the engine, which decodes them as the role check does.
+  // Allow `%2F` in registry lookups, because image names contain slashes. These requests go to the engine, which
+  // decodes the path in the same way as the role check.
   const isImageLookup = routedPath(target).startsWith("/distribution/");
   return path.includes("\\") || (/%2f/i.test(path) && !isImageLookup);
 }
 
-/** The engine does not know the caller, so only registry lookups go to it unfiltered. */
+/**
+ * Chooses the server for a non-admin user's request. The engine cannot filter its responses by user, so only registry
+ * lookups go to it directly. Everything else goes to shoal's own servers.
+ */
 function filteringUpstream({ method, target }: RequestHead): UpstreamName {
   if (routedPath(target).startsWith("/distribution/")) return "engine";
   return upstreamOf(method, target, true) === "streams" ? "streams" : "inner";

@@ -1,9 +1,10 @@
 /**
- * Decides whether a change by a stack-scoped user stays within the user's stacks. Pure.
+ * Checks that a user who is restricted to certain stacks changes and uses only the objects of those stacks. No I/O.
  *
- * Services, networks, secrets and configs belong to the stack in their stack label. Volumes are not cluster objects: a
- * volume belongs to the stacks whose services mount it, and on its node to the stack in its label
- * (../../reconciler/volume-owner.ts). A name never grants access; it can only be reserved for another stack.
+ * Services, networks, secrets and configs belong to the stack named in their stack label. Volumes are not cluster
+ * objects: a volume belongs to the stacks whose services mount it, and each node also checks the stack label of its
+ * local volume (../../reconciler/volume-owner.ts). An object's name never grants access, but a name can be refused
+ * because it has another stack's prefix.
  */
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
@@ -19,13 +20,14 @@ import { findHostPrivilege, volumesOf } from "../../specs/validate/host-privileg
 export type Scope = {
   view: ClusterView;
   stacks: readonly string[];
-  /** The whole proposal: a service may use objects that are created with it. */
+  /** All changes in the same request. A service may refer to objects that this request also creates. */
   actions: readonly StoreAction[];
 };
 
 /**
- * Returns why the user may not give a new object this name: deploying the other stack would collide with it. The
- * longest stack name wins, so `shop_eu_web` is reserved for `shop_eu` rather than `shop`.
+ * Returns an error message if a new object's name starts with the prefix of someone else's stack, where it could
+ * collide with that stack's objects. The longest matching stack name counts, so `shop_eu_web` is reserved for `shop_eu`
+ * rather than `shop`.
  */
 export function reservedNameProblem({ view, stacks }: Scope, name: string): string | undefined {
   const [longest] = [...stackNames(view), ...stacks]
@@ -35,7 +37,10 @@ export function reservedNameProblem({ view, stacks }: Scope, name: string): stri
   return `the name ${name} is reserved for another stack; choose a different name`;
 }
 
-/** Includes stacks that were deployed by the Docker CLI, which exist only as labels. */
+/**
+ * Returns the names of all stacks, including those deployed with `docker stack deploy`, which exist only as labels on
+ * their objects.
+ */
 function stackNames(view: ClusterView): Set<string> {
   const objects = [...view.services(), ...view.networks(), ...view.secrets(), ...view.configs()];
   return new Set([
@@ -45,8 +50,8 @@ function stackNames(view: ClusterView): Set<string> {
 }
 
 /**
- * Returns a message if the service uses an object outside the scope. Objects that the `kept` spec also uses are
- * allowed.
+ * Returns an error message if the service uses an object outside the user's stacks. For a rollback, `kept` is the
+ * service's current spec, and the objects that it already uses are allowed.
  */
 export function foreignUseProblem(
   scope: Scope,
@@ -77,7 +82,10 @@ function referencesOf(spec: ServiceSpec) {
   ];
 }
 
-/** Rejects dependencies on other stacks: a waiting task's status would reveal the state and errors of that service. */
+/**
+ * Returns an error message if the service depends on a service outside the user's stacks. The status of a waiting task
+ * would reveal that other service's state and errors.
+ */
 function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) {
   const { view, stacks } = scope;
   const current = kept ?? view.serviceByName(spec.Name)?.spec;
@@ -115,8 +123,9 @@ function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): str
   const { view, stacks } = scope;
   const mounts = volumeMountsOf(spec.TaskTemplate);
   if (mounts.length === 0) return undefined;
-  // A mount that the user's services already have was checked before, or made by an administrator. A template may
-  // expand to another name in another spec, so it must pass the checks below unless the spec is being restored.
+  // Collect the mounts that need no further check. A mount that one of the user's services already has was either
+  // checked earlier or added by an administrator. Volume names with templates are left out, because they can expand
+  // differently in another service. A rollback may keep every mount of the current spec (`kept`).
   const granted = new Set([
     ...view
       .services()
@@ -147,22 +156,24 @@ function newVolumeProblem(scope: Scope, { name, stack }: VolumeMount): string | 
   if (reservedNameProblem(scope, fixed) || [...stackNames(view)].some(mayExpandInto)) {
     return `the volume name ${name} is reserved for another stack; choose a different name`;
   }
-  // The node compares this label with the label of an existing volume, which outlives its stack.
+  // Require the mount to carry the label of one of the user's stacks. A volume outlives its stack, and the node uses
+  // this label to detect an existing volume that belongs to another stack.
   if (stack === undefined || !stacks.includes(stack)) {
     return `volume ${name} is not labelled as yours; declare it in the stack file without "external", or add volume-label=${STACK_LABEL}=${stacks[0]} to the mount`;
   }
-  // Volumes that were created by hand carry no label, so only their names keep them apart from the stack's.
+  // Require the stack's name as a prefix. Otherwise the user could mount a manually created volume, which has no stack
+  // label to protect it.
   return fixed.startsWith(`${stack}_`)
     ? undefined
     : `a new volume of stack ${stack} needs a name that starts with ${stack}_, not ${name}`;
 }
 
-/** Returns the start of a volume name that no template can change. */
+/** Returns the part of a volume name before its first template expression. */
 function fixedPart(name: string): string {
   return name.split("{{")[0] ?? "";
 }
 
-/** Returns the volumes that services outside the scope mount, or would mount after a rollback. */
+/** Returns the volumes that services outside the user's stacks mount, or would mount after a rollback. */
 function foreignVolumes({ view, stacks }: Scope): string[] {
   const isForeign = (labels?: Labels) => !isInStackScope(labels?.[STACK_LABEL], stacks);
   const specs = [

@@ -1,6 +1,7 @@
 /**
- * The part of the cluster that a stack-scoped user can see. An object belongs to the stack in its stack label, whatever
- * its name. Objects outside the scope are reported as not found, so that a lookup does not reveal them.
+ * Filters the cluster state for users who are restricted to certain stacks. An object belongs to the stack named in its
+ * stack label, whatever the object's own name. Objects of other stacks are reported as not found, so that a lookup does
+ * not reveal that they exist.
  */
 import type { Network } from "../../../core/objects/network.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -21,7 +22,9 @@ export function isTaskInScope({ serviceLabels }: Pick<Task, "serviceLabels">): b
   return isStackInScope(serviceLabels[STACK_LABEL]);
 }
 
-/** Networks that belong to no stack are shared by all users. */
+/**
+ * Returns true if the network belongs to one of the user's stacks, or to no stack. The latter are shared by all users.
+ */
 export function isVisibleNetwork(
   labels: Labels | null | undefined,
   stacks = currentCaller()?.stacks,
@@ -66,17 +69,26 @@ export function scopedView(
   };
 }
 
-/** @throws {ClusterError} not-found; invalid-argument when ambiguous */
+/**
+ * Finds a service by name or ID within the caller's stacks.
+ * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ */
 export function findScopedService(view: ClusterView, ref: string): Service {
   return findService(scopedView(view), ref);
 }
 
-/** @throws {ClusterError} as findScopedService */
+/**
+ * Finds a task within the caller's stacks.
+ * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ */
 export function findScopedTask(view: ClusterView, ref: string): Task {
   return findTask(scopedView(view), ref);
 }
 
-/** Returns whether the caller may see an event log entry. An entry with no stack whose service is gone stays hidden. */
+/**
+ * Returns true if the caller may see this event log entry. If the entry records no stack and its service has been
+ * removed, it is hidden from users who are restricted to certain stacks.
+ */
 export function isEntryInScope(view: ClusterView, entry: EventLogEntry): boolean {
   const { type, id, name, stack } = entry;
   if (!currentCaller()?.stacks || type === "node") return true;

@@ -1,7 +1,7 @@
 /**
- * Decides whether a limited user may make a change. The decision depends on the change's effect, because the same route
- * can scale a service or mount the host's files into it. Every proposal passes through here, so no handler can skip the
- * check. Pure.
+ * Decides whether a non-admin user may make a change to the cluster state. The decision depends on what the change does
+ * rather than on the API route, because the same route can scale a service or mount the host's files into it. Every
+ * change passes through this module, so no handler can skip the check. No I/O.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
@@ -23,7 +23,7 @@ import {
 } from "../../specs/access.ts";
 import { foreignUseProblem, reservedNameProblem, type Scope } from "./stack-ownership.ts";
 
-/** Lists whose order has no meaning. The Docker CLI sorts some of them on every update. */
+/** The spec fields that are lists whose order does not matter. The Docker CLI re-sorts some of them on every update. */
 const UNORDERED: ReadonlySet<string> = new Set([
   "Mounts",
   "Ulimits",
@@ -54,11 +54,14 @@ type Step = {
   name: string;
   before: Named | undefined;
   after: Named | undefined;
-  /** Set if the step creates or updates a service. */
+  /** The existing service and its new spec. Present only if this change creates or updates a service. */
   service?: { before?: Service; spec: ServiceSpec };
 };
 
-/** @throws {ClusterError} forbidden if an action needs a higher role or leaves the caller's stacks. */
+/**
+ * Checks that the caller may make these changes.
+ * @throws {ClusterError} forbidden if a change needs a higher role, or affects an object outside the caller's stacks.
+ */
 export function authorizeActions(
   view: ClusterView,
   actions: readonly StoreAction[],
@@ -75,7 +78,7 @@ export function authorizeActions(
     };
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
-    // A rollback is checked only for the settings that it restores. The current spec has already been authorized.
+    // For a rollback, check only the settings that differ from the current spec, which has already been authorized.
     const kept = kind === "rollback" ? service?.before?.spec : undefined;
     const checked = kind === "scale" ? undefined : service?.spec;
     const problem =
@@ -130,8 +133,8 @@ function objectOf(view: ClusterView, table: TableName, id: string): Named | unde
 }
 
 /**
- * Classifies a service update. `scale` includes restarts, and `rollback` restores the previous spec. Operators may do
- * both.
+ * Classifies a service update: `scale` only scales or restarts the service, `rollback` restores its previous spec, and
+ * `change` is anything else. The operator role may do the first two.
  */
 function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
   if (!before || before.spec === spec) return "change";
@@ -140,7 +143,10 @@ function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "roll
   return previousSpec && changesOf(previousSpec, spec).length === 0 ? "rollback" : "change";
 }
 
-/** Diffs normalized specs, because clients send a spec back with defaults filled in and lists reordered. */
+/**
+ * Returns the fields that differ between two specs. Both are normalized first, because clients send a spec back with
+ * defaults filled in and lists reordered.
+ */
 function changesOf(from: ServiceSpec, to: ServiceSpec): FieldChange[] {
   return diffFields(normalized(withEnumDefaults(from)), normalized(withEnumDefaults(to)));
 }
@@ -161,7 +167,7 @@ function normalized(value: unknown, field = ""): unknown {
   );
 }
 
-/** Returns `to` reduced to the settings that `from` does not have. */
+/** Returns a task spec with only those settings of `to` that are new compared with `from`. */
 function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
   const isSame = (one: unknown, other: unknown, field = "") =>
     Bun.deepEquals(normalized(one, field), normalized(other, field));
@@ -187,7 +193,7 @@ function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
   };
 }
 
-/** Returns why the object itself is outside the scope, before or after the change. */
+/** Returns an error message if the changed object is outside the user's stacks, either before or after the change. */
 function ownerProblem(scope: Scope, { table, name, before, after }: Step): string | undefined {
   const { stacks } = scope;
   if (table === "node" || !after) return "this operation is unavailable to stack-scoped users";

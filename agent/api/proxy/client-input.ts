@@ -4,7 +4,7 @@ import type net from "node:net";
 const EMPTY: Uint8Array = new Uint8Array(0);
 
 export class ClientInput {
-  /** The client has half-closed the connection. Buffered bytes may remain. */
+  /** True once the client has half-closed the connection. The buffer may still hold bytes. */
   hasEnded = false;
   readonly #client: net.Socket;
   #bytes = EMPTY;
@@ -23,7 +23,7 @@ export class ClientInput {
     return this.#peek !== undefined;
   }
 
-  /** Appends bytes, which can still arrive just after `pause()`. */
+  /** Adds received bytes to the buffer. Bytes can still arrive just after `pause()`. */
   append(bytes: Uint8Array): void {
     this.#bytes = this.#bytes.length === 0 ? bytes : Buffer.concat([this.#bytes, bytes]);
   }
@@ -35,14 +35,17 @@ export class ClientInput {
     return taken;
   }
 
-  /** Resolves with a copy of the first `length` bytes on `completePeek()`, or with undefined on `cancelPeek()`. */
+  /**
+   * Waits for the first `length` bytes without consuming them. Resolves with a copy when `completePeek()` succeeds, or
+   * with undefined when `cancelPeek()` is called.
+   */
   peek(length: number): Promise<Uint8Array | undefined> {
     return new Promise((resolve) => {
       this.#peek = { length, resolve };
     });
   }
 
-  /** Returns false if too few bytes have arrived. */
+  /** Resolves the pending `peek()` if enough bytes have arrived. Returns true if it did. */
   completePeek(): boolean {
     if (!this.#peek || this.#bytes.length < this.#peek.length) return false;
     this.#peek.resolve(this.#bytes.slice(0, this.#peek.length));

@@ -1,15 +1,15 @@
 /**
- * Proxies one client connection of the Docker API at the byte level. It parses request headers and sends each request
- * to shoal's API server or the local engine (request/paths.ts). It works on bytes because an HTTP client could not
- * relay hijacked connections (attach, exec, BuildKit sessions). Chunked uploads, half-closes and `Expect: 100-continue`
- * also pass through unchanged.
+ * Proxies one client connection of the Docker API. It parses the request headers and sends each request to an upstream
+ * server: shoal's API server or the local engine (request/paths.ts). It forwards raw bytes instead of using an HTTP
+ * client, which could not relay hijacked connections (attach, exec, BuildKit sessions). Chunked uploads, half-closes
+ * and `Expect: 100-continue` also pass through unchanged.
  *
  * Invariants:
  * 1. A connection has one request in flight, so responses from different upstreams stay in request order.
  * 2. Bodies are never changed, nor buffered beyond the sockets' high-water marks: a slow reader pauses the writer.
  * 3. A client that closes mid-request gets only the response that has already begun, or an error.
- * 4. A connection becomes raw only if the upstream responds with 101, or without a length to a hijacking request.
- * After a rejected upgrade the connection is still usable.
+ * 4. A connection becomes a raw stream only if the upstream responds with 101, or responds to a request such as attach
+ *    without a body length. If the upstream rejects an Upgrade request, the connection remains usable for HTTP.
  */
 import type net from "node:net";
 import { reasonOf } from "../../../core/errors.ts";
@@ -45,7 +45,10 @@ export type Forwarding = {
   upstream: UpstreamKey;
   /** The request line and headers to send instead of the original ones. */
   head: Uint8Array;
-  /** Connects to the upstream if this client has no connection to it yet. An error's message is sent to the client. */
+  /**
+   * Opens the upstream connection. Called only if this client has none yet. If it fails, the error's message is sent to
+   * the client.
+   */
   open?(): Promise<net.Socket>;
   /** Called with the upstream connection before the request is sent. */
   watch?(upstream: net.Socket): void;
@@ -66,9 +69,10 @@ export type ProxyUpstreams = {
   /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
   callerOf?(client: net.Socket): Caller;
   /**
-   * Chooses the upstream. If this hook is absent or returns undefined, request/paths.ts decides. A bodiless GET or HEAD
-   * routed by this hook is retried if its upstream closes before responding. `readBody` returns the request body
-   * without consuming it, or undefined if the body is too long, chunked or truncated.
+   * Chooses the upstream server for a request. If this hook is absent or returns undefined, the default routing in
+   * request/paths.ts applies. When the hook routes a GET or HEAD request without a body, the request is retried if the
+   * upstream closes before responding. `readBody` returns the request body without consuming it, or undefined if the
+   * body is too long, chunked or truncated.
    */
   choose?(
     request: RequestHead,
@@ -80,7 +84,7 @@ export type ProxyUpstreams = {
 
 /** One request and its response. */
 type Exchange = {
-  /** The client follows logs or events, so the response has no end. */
+  /** True if the request follows logs or events, so that the response never ends by itself. */
   isEndless: boolean;
   /** Sends the request again. Absent if a retry is unsafe or the retries are used up. */
   retry?: () => void;
@@ -130,7 +134,7 @@ class ClientConnection implements ServedClient {
   #exchange: Exchange | undefined;
   #lastUpstream: net.Socket | undefined;
   #isRetiring = false;
-  /** Runs while a request head is incomplete. */
+  /** The timeout for receiving the rest of a request's headers. Set only while they are incomplete. */
   #headTimer: Timer | undefined;
 
   constructor(client: net.Socket, options: ProxyUpstreams, limit: ConnectionLimiter) {
@@ -181,14 +185,18 @@ class ClientConnection implements ServedClient {
   retire(): void {
     this.#isRetiring = true;
     const exchange = this.#exchange;
-    // A new connection is not idle: its first request is about to arrive.
+    // A connection that has not served a request yet does not count as idle, because its first request is about to
+    // arrive.
     const isIdle = !exchange && this.#lastUpstream !== undefined;
     const isStreaming =
       exchange && (this.#stage === "raw" || this.#upstreams.isTo("streams", exchange.upstream));
     if (isIdle || isStreaming) this.#client.destroy();
   }
 
-  /** Processes buffered client bytes as far as the stage allows. The client is paused while bytes have to wait. */
+  /**
+   * Processes as many of the buffered client bytes as the connection's current stage allows. Pauses the client if the
+   * remaining bytes cannot be processed yet.
+   */
   #pump(): void {
     const input = this.#input;
     while (input.bytes.length > 0) {
@@ -246,12 +254,14 @@ class ClientConnection implements ServedClient {
     if (!exchange) this.#client.end();
     else if (this.#stage === "body") this.#endTruncatedRequest(exchange);
     else if (exchange.isEndless && !exchange.isResponseDone) {
-      // As in dockerd, a half-close ends a followed stream: it looks the same as a client that has gone.
+      // Stop following logs or events when the client half-closes, as dockerd does. A half-close cannot be
+      // distinguished from a client that has disconnected.
       this.#exchange = undefined;
       exchange.upstream.destroy();
       this.#endClient();
     } else if (this.#stage === "raw" || !this.#isInner(exchange.upstream)) {
-      // Engines see the half-close as they would without the proxy. Shoal's servers would treat it as an abort.
+      // Pass the half-close on to a Docker Engine or a raw stream. Shoal's own HTTP servers do not get it, because they
+      // would abort the request.
       exchange.upstream.end();
     }
   }
@@ -318,7 +328,8 @@ class ClientConnection implements ServedClient {
     if (body.type !== "length" || body.bytes > READ_BODY_BYTES_MAX) return undefined;
     const peeked = this.#input.peek(body.bytes);
     this.#input.resume();
-    // The body may already be buffered. The pump is deferred because `choose` can run before the stage is "choosing".
+    // Process the buffer, which may already hold the body. Do so in a microtask, because this method can be called
+    // before `#stage` has been set to "choosing".
     queueMicrotask(() => this.#pump());
     const bytes = await peeked;
     return bytes && new TextDecoder().decode(bytes);
@@ -388,7 +399,8 @@ class ClientConnection implements ServedClient {
       return;
     }
     upstream.end();
-    // Pass on the close of an idle connection only if it served the client's last request. Others are just dropped.
+    // Close the client's connection too, but only if this upstream is serving the current request or served the
+    // previous one. The close of any other idle upstream does not affect the client.
     const wasLast = this.#exchange === undefined && this.#lastUpstream === upstream;
     if (this.#isCurrent(upstream) || wasLast) this.#endClient();
   }
@@ -427,7 +439,10 @@ class ClientConnection implements ServedClient {
     this.#client.once("close", () => clearTimeout(timer));
   }
 
-  /** Half-closes the connection and keeps draining it: closing with unread input would reset the client. */
+  /**
+   * Half-closes the client connection and discards any further input. A full close with unread input would send the
+   * client a connection reset.
+   */
   #endClient(finalBytes?: string): void {
     this.#stage = "closing";
     this.#input.take();

@@ -7,7 +7,7 @@ import { connectTo, destroyWhenGone, fdOf, isAlive, peerPidOf } from "../../host
 import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
 import { type ProxyUpstreams, type ServedClient, serveClient } from "./connection.ts";
 
-/** Like dockerd's socket, only the owner and the group may connect. */
+/** The socket's file mode. As with dockerd's socket, only the owner and the group may connect. */
 const SOCKET_MODE = 0o660;
 /** Grace period for in-flight requests when the listener closes. */
 const SHUTDOWN_GRACE_MS = 1_000;
@@ -63,8 +63,8 @@ export async function startApiProxy(
     front.server.once("error", reject);
     front.server.listen(options.socketPath, resolve);
   });
-  // With the usual umask only root can connect until the owner and mode are set. Do not await from here on: the caller
-  // may still have to start the upstream servers before the first connection is served.
+  // Until the group and mode are set here, the usual umask lets only root connect. Do not use `await` below: it would
+  // let a connection be served before the calling code has started the upstream servers.
   if (gid !== undefined) chownSync(options.socketPath, 0, gid);
   chmodSync(options.socketPath, SOCKET_MODE);
   return {
@@ -79,7 +79,8 @@ export async function startApiProxy(
 async function removeStaleSocket(path: string): Promise<void> {
   const found = await lstat(path).catch(ignoreMissing);
   if (!found) return;
-  // The engine creates a directory if a container mounts the socket path while the socket is missing.
+  // Remove an empty directory at the path. The engine creates one if a container bind-mounts the socket while the
+  // socket is missing.
   if (found.isDirectory()) await rmdir(path).catch(() => undefined);
   else if (found.isSocket()) {
     if (await isServed(path)) {
@@ -99,7 +100,8 @@ async function removeStaleSocket(path: string): Promise<void> {
 }
 
 /**
- * Returns whether a live process serves the socket. A dead agent's listener may still be open (../../socket/holder.ts).
+ * Returns true if a live process serves the socket. A successful connection is not enough, because a helper process may
+ * keep the socket of an exited agent open (../../socket/holder.ts).
  */
 async function isServed(path: string): Promise<boolean> {
   const connection = await connectTo(path);

@@ -9,12 +9,17 @@ import {
 
 export type ResponseReader = {
   /**
-   * Consumes response bytes. Call it only while it returns `open`. `endless-head` means the headers exceed the limit.
+   * Consumes response bytes and returns the state: `open` (more bytes are expected), `done` (the response is complete),
+   * `raw` (the connection is now a raw stream) or `endless-head` (the headers exceed the size limit). Call it again
+   * only after `open`.
    */
   read(bytes: Uint8Array): "open" | "done" | "raw" | "endless-head";
 };
 
-/** `mayHijack`: treat a response without a length as the start of a bidirectional raw stream. */
+/**
+ * Creates a reader for one response. If `mayHijack` is true, a response without a body length starts a bidirectional
+ * raw stream.
+ */
 export function createResponseReader(method: string, mayHijack: boolean): ResponseReader {
   const heads = createHeadReader();
   let body: BodyScanner | undefined;

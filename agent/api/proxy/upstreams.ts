@@ -1,6 +1,6 @@
 /**
- * The upstream connections of one proxy client: one to each local server, and at most one to another node or a
- * container port. They are reused for the client's later requests.
+ * Manages the upstream connections of one proxy client: one to each local server, plus at most one to another node or a
+ * container port. The connections are reused for the client's later requests.
  */
 import net from "node:net";
 import type { UpstreamName } from "../request/proxy-routes.ts";
@@ -14,11 +14,17 @@ const REMOTE_IDLE_TIMEOUT_MS = 30_000;
 export type UpstreamConnections = {
   /** Returns the connection to a local server, connecting if needed. */
   to(name: UpstreamName): net.Socket;
-  /** Returns the connection for a route. Returns undefined if `isWanted` is false by the time it is established. */
+  /**
+   * Returns the connection for a route, connecting if needed. Returns undefined if `isWanted()` has become false while
+   * connecting.
+   */
   connect(route: Forwarding, isWanted: () => boolean): Promise<net.Socket | undefined>;
   /** Returns whether `upstream` is the open connection to the named server. */
   isTo(name: UpstreamName, upstream: net.Socket): boolean;
-  /** Starts the idle timeout after a response, because connections to other nodes are limited in number. */
+  /**
+   * Starts the timer that closes an idle connection to another node, because a node accepts only a limited number of
+   * these. Called after each response.
+   */
   startIdleTimer(): void;
   /** Cancels the idle timeout when a new request begins. */
   stopIdleTimer(): void;
@@ -29,10 +35,13 @@ export type UpstreamConnections = {
 
 export type UpstreamEvents = {
   onData(upstream: net.Socket, bytes: Uint8Array): void;
-  /** An upstream can accept writes again. */
+  /** Called when an upstream can accept writes again. */
   onDrain(): void;
   onEnd(upstream: net.Socket): void;
-  /** `answer` is the status and message to send if the client has received no response yet. */
+  /**
+   * Called when an upstream connection fails. `answer` is the HTTP status and message to send if the client has
+   * received no response yet.
+   */
   onError(upstream: net.Socket, answer: [number, string]): void;
   onClose(upstream: net.Socket): void;
 };
@@ -95,7 +104,8 @@ export function createUpstreamConnections(
         made?.destroy();
         return undefined;
       }
-      // Keep one remote connection per client, so a client that queries every node does not hold one to each.
+      // Close the previous remote connection first. Otherwise a client that queries every node would keep a connection
+      // open to each of them.
       dropElsewhere();
       return adopt(name, made);
     },

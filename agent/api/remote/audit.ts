@@ -34,7 +34,8 @@ export function createContainerAudit(nowMs: () => number): ContainerAudit {
     const atMs = nowMs();
     const key = `${name} ${text} ${by}`;
     const isKnown = atMs - (told.get(key) ?? Number.NEGATIVE_INFINITY) < PERIOD_MS;
-    // Each read extends the period, so continuous polling of a log is recorded only once.
+    // For log and file reads, restart the deduplication period on every request, so that continuous polling produces
+    // only one audit event.
     if (!isKnown || text === READ_ACCESS_TEXTS.log || text === READ_ACCESS_TEXTS.files)
       told.set(key, atMs);
     if (isKnown) return undefined;
@@ -64,7 +65,7 @@ export function nameOfClient(client: net.Socket): string {
   return known;
 }
 
-/** Caches user names by UID, because every request needs one. */
+/** Caches user names by UID, because a name is looked up for every request. */
 const names = createRecent<string>(USERS_MAX);
 
 /** Looks up a user name in /etc/passwd. Falls back to the UID for users of a directory service such as LDAP. */

@@ -1,4 +1,4 @@
-/** Parses and rewrites the container requests that a manager can forward to other nodes. Pure. */
+/** Parses and rewrites the container requests that a manager can forward to other nodes. No I/O. */
 import { findProxyRoute, routedPath, splitVersion } from "../request/paths.ts";
 
 /**
@@ -31,13 +31,18 @@ export function containerCall(method: string, target: string): ContainerCall | u
 }
 
 /**
- * Inspections pass through shoal's own server, which replaces the IDs of overlay networks (routes/container-list.ts).
+ * Returns the local server for a container request. A container inspection goes to shoal's own API server (`inner`),
+ * which replaces the engine's network IDs with the cluster's (routes/container-list.ts). Everything else goes to the
+ * engine.
  */
 export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inner" {
   return kind === "containers" && rest === "/json" ? "inner" : "engine";
 }
 
-/** Builds the request target for `call`. Keeps the query of `target`, and its API version unless `version` is given. */
+/**
+ * Builds the URL path and query for `call`. The query comes from the original request's `target`, and so does the API
+ * version unless `version` is given.
+ */
 export function targetOf(call: ContainerCall, target: string, version?: string): string {
   const asked = version ?? splitVersion(target).version;
   const query = target.indexOf("?");

@@ -18,7 +18,10 @@ const containerSchema = z.looseObject({
   }),
 });
 
-/** Returns a route that responds with 101 and then relays raw bytes. The container never sees the HTTP headers. */
+/**
+ * Returns a proxy route to a port of a local container. The client gets a 101 response, after which raw bytes are
+ * relayed. The HTTP request itself is not sent to the container.
+ */
 export function portRoute(engine: Engine, container: string, port: number): Forwarding {
   return {
     upstream: `port ${container}:${port}`,

@@ -1,6 +1,6 @@
 /**
- * Finds a task's container anywhere in the cluster by `web.2`, `web.2.<task id>`, `agent.<host>` (for a global service)
- * or container ID. Pure.
+ * Finds a task's container anywhere in the cluster. It accepts `<service>.<slot>`, `<service>.<slot>.<task id>`,
+ * `<service>.<host>` (for a global service) or a container ID. No I/O.
  */
 import type { NodeId } from "../../../core/ids.ts";
 import { shownSlot, type Task, taskName } from "../../../core/objects/task.ts";
@@ -18,10 +18,16 @@ export type FoundContainer = {
   nodeName: string;
 };
 
-/** `hint` explains why a reference that names a cluster object does not identify a container. */
+/**
+ * The result of a lookup: the container, or undefined if nothing matches. If the reference names something else, such
+ * as a service, `hint` explains that to the user.
+ */
 export type Finding = { found: FoundContainer } | { hint: string } | undefined;
 
-/** Finds a container by task name, with or without the task ID. Service names contain no dots. */
+/**
+ * Finds a container by task name, such as `web.2` or `web.2.<task id>`. Splitting at dots is safe because service names
+ * contain none.
+ */
 export function findByName(view: ClusterView, ref: string): Finding {
   const [serviceName = "", slot, taskId, ...more] = ref.split(".");
   const service = view.serviceByName(serviceName);
@@ -78,7 +84,10 @@ export function findOnNode(
   return finding && "found" in finding ? finding.found : undefined;
 }
 
-/** Task IDs do not resolve to containers, so that `docker inspect TASK_ID` still shows the task. */
+/**
+ * If `ref` is a task ID, returns a hint to use the task's name instead. A task ID must not resolve to a container, or
+ * `docker inspect TASK_ID` would show the container rather than the task.
+ */
 function hintOfId(view: ClusterView, ref: string): Finding {
   const task = view.task(ref);
   return task && { hint: `this is a task ID; use ${shortName(view, task)} instead` };

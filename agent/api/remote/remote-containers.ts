@@ -2,8 +2,8 @@
  * Forwards container requests (`docker exec web.2`, `logs`, `cp` and so on) from a manager to the node that runs the
  * container. The bytes travel unchanged over a node-to-node stream (../../streams/streams.ts).
  *
- * A local container takes precedence over a task with the same name or ID. Checking for one costs a request to the
- * local engine, and the result is cached for IDs.
+ * If a container on the manager itself has the requested name or ID, it takes precedence over a task. This check costs
+ * a request to the local engine, so its result is cached for container IDs.
  */
 import type net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
@@ -23,17 +23,21 @@ import { parseNodeUpgradeRequest } from "./upgrade.ts";
 import { createContainerAudit, nameOfClient } from "./audit.ts";
 import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
 
-/** Size of each cache of exec and container locations. */
+/** The maximum number of entries in each cache that maps exec or container IDs to nodes. */
 const KNOWN_MAX = 10_000;
 /** Maximum number of response bytes that are searched for the ID of a new exec instance. */
 const EXEC_RESPONSE_BYTES_MAX = 16_384;
 /** Matches a possible container ID. Shorter strings are probably names, so they go to the local engine. */
 const ID = /^[0-9a-f]{4,64}$/;
-/** Length of IDs as Docker prints them. Shorter prefixes are not cached: a local container may later get that name. */
+/**
+ * The length of a container ID as Docker prints it. Lookups by a shorter prefix are not cached, because a local
+ * container could later be given that string as its name.
+ */
 const SHORT_ID_LENGTH = 12;
 
 /**
- * Returns the proxy's routing hook for container and upgrade requests on a manager. It returns undefined for others.
+ * Returns the proxy hook with which a manager routes container requests and shoal upgrade requests to the right node.
+ * The hook returns undefined for any other request.
  */
 export function createRemoteRouter(
   ports: ApiDeps,
@@ -171,15 +175,19 @@ export function createRemoteRouter(
 }
 
 /**
- * Swarm does not know other nodes' containers. Terraform relies on that: after removing a service it waits for each
- * container, accepts "No such container", and fails if the wait outlasts the stop grace period.
+ * Returns true if the container is on another node and its service has been removed. A wait request for such a
+ * container gets "No such container", as in Swarm. Terraform relies on this: after removing a service it waits for each
+ * container, and fails if the wait outlasts the stop grace period.
  */
 function isRemovedElsewhere(ports: ApiDeps, { nodeId, serviceId }: FoundContainer): boolean {
   if (nodeId === ports.localNode().nodeId) return false;
   return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
 }
 
-/** Falls back to the local engine: a manager that cannot read the cluster state still serves its own containers. */
+/**
+ * Error handler that routes the request to the local engine, so that a manager that cannot read the cluster state still
+ * serves its own containers.
+ */
 function orEngine(error: unknown): "engine" {
   if (error instanceof ClusterError) return "engine";
   throw error;
@@ -194,6 +202,7 @@ export function readExecId(upstream: net.Socket, take: (id: string) => void): vo
     if (id !== undefined) take(id);
     if (id !== undefined || text.length > EXEC_RESPONSE_BYTES_MAX) upstream.off("data", onData);
   };
-  // Run before the listener that forwards the bytes, because the client may use the ID immediately.
+  // Register this listener ahead of the one that forwards the response, because the client may use the exec ID as soon
+  // as it receives it.
   upstream.prependListener("data", onData);
 }

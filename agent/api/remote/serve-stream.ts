@@ -59,7 +59,7 @@ export function createForwardedRequestServer(options: {
     try {
       return await engine.version();
     } catch (error) {
-      // If the engine is down, the forwarded request itself reports that.
+      // Ignore the error. If the engine is down, the forwarded request fails too and reports that to the client.
       if (error instanceof ClusterError) return undefined;
       throw error;
     }
@@ -69,7 +69,8 @@ export function createForwardedRequestServer(options: {
 }
 
 /**
- * Clamps the API version to this engine's range. The client negotiated it with the manager's engine, which may differ.
+ * Clamps the requested API version to the range that this node's engine supports. The client negotiated its version
+ * with the manager's engine, which may be older or newer.
  */
 export function clampApiVersion(
   asked: string | undefined,

@@ -23,7 +23,7 @@ const callerSchema = z.strictObject({
   stacks: z.array(z.string()).exactOptional(),
 });
 
-/** Sets the caller header in a request, and removes any that the client sent. */
+/** Adds the header with the caller's identity to a request, and removes any such header that the client sent itself. */
 export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8Array {
   const lines = Buffer.from(head.buffer, head.byteOffset, head.length)
     .toString("latin1")
@@ -37,19 +37,21 @@ export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8A
 const scope = new AsyncLocalStorage<Caller | undefined>();
 
 /**
- * Runs a request as the caller in the header. Without the header, the request comes from this node and has full access.
+ * Runs `run` on behalf of the user named in the caller header, whose value is `field`. A request without the header
+ * comes from this node itself and has full access.
  */
 export function runForCaller<T>(field: string | undefined, run: () => T): T {
   return scope.run(field === undefined ? undefined : readCaller(field), run);
 }
 
-/** Returns the caller of the current request, or undefined if this node made it. */
+/** Returns the user who made the current request, or undefined if the request comes from this node itself. */
 export function currentCaller(): Caller | undefined {
   return scope.getStore();
 }
 
 /**
- * Requires the admin role for an action that does not pass through the write policy.
+ * Checks that the caller has the admin role. Use it for actions that do not change the cluster state, which
+ * authz/write-policy.ts therefore never checks.
  * @throws {ClusterError} forbidden
  */
 export function requireAdmin(what: string): void {
@@ -63,7 +65,7 @@ export function isStackInScope(stack: string | undefined): boolean {
   return isInStackScope(stack, currentCaller()?.stacks);
 }
 
-/** @throws {ClusterError} forbidden if the stack is outside the caller's scope. */
+/** @throws {ClusterError} forbidden if the caller is restricted to other stacks. */
 export function requireStackInScope(stack: string | undefined): void {
   const caller = currentCaller();
   if (!caller || isStackInScope(stack)) return;
@@ -77,7 +79,8 @@ function readCaller(field: string): Caller {
   try {
     return callerSchema.parse(JSON.parse(decodeURIComponent(field)));
   } catch (cause) {
-    // Only another local process on the private socket can send a malformed header. Deny the request.
+    // Deny the request. The proxy never sends a malformed header, so this request came from another local process that
+    // connected to the private socket.
     throw new ClusterError(
       "forbidden",
       `Permission denied: the ${CALLER_HEADER} header is malformed`,

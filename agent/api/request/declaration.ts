@@ -1,4 +1,4 @@
-/** The part of a route's declaration that the proxy and the role check need, and how requests are matched to it. */
+/** Defines the route properties that the API proxy and the role check need, and matches requests to routes. */
 import type { Access } from "../../specs/access.ts";
 
 /**
@@ -23,11 +23,14 @@ export type RouteScope =
   | "cluster";
 
 export type RouteDeclaration<Path extends string = string> = {
-  /** `ALL` registers a handler for every method, but grants nothing to limited roles. */
+  /** The HTTP method. `ALL` matches every method, but does not give non-admin users access to the path. */
   method: "GET" | "HEAD" | "POST" | "PUT" | "DELETE" | "ALL";
-  /** Has no API version prefix. `:name` matches one segment, and `:name{.+}` matches several. */
+  /** The path pattern, without an API version prefix. `:name` matches one segment, and `:name{.+}` matches several. */
   path: Path;
-  /** The lowest role that may call the route. The write policy can require a higher one, depending on the body. */
+  /**
+   * The lowest role that may call the route. Depending on the request body, authz/write-policy.ts can require a higher
+   * role.
+   */
   role: Access;
   scope: RouteScope;
 };

@@ -7,6 +7,6 @@ export function relayResponse(c: Context, answer: Response): Response {
     const value = answer.headers.get(name);
     if (value !== null) c.header(name, value);
   }
-  // Hono's type lists only known status codes, but any status from the engine is relayed.
+  // The cast is needed because Hono's type lists only known status codes, while the engine may return any status.
   return c.newResponse(answer.body, answer.status as StatusCode);
 }

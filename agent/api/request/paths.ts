@@ -1,9 +1,12 @@
-/** Normalizes request paths, and decides whether shoal or the local engine handles a request. Pure. */
+/** Normalizes request paths, and decides whether shoal or the local engine handles a request. No I/O. */
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { createRouteMatcher } from "./declaration.ts";
 import { PROXY_ROUTES, type ProxyRoute, type UpstreamName } from "./proxy-routes.ts";
 
-/** Shoal handles every path below these, declared or not, so that none reaches the engine's own swarm mode. */
+/**
+ * The first path segments of the cluster API. Shoal handles every path below them, even unknown paths, so that no
+ * request reaches the engine's built-in swarm mode.
+ */
 const CLUSTER_ROOTS = new Set([
   "swarm",
   "nodes",
@@ -32,7 +35,10 @@ export function splitVersion(target: string): { version?: string; path: string }
   return { version: match[1], path: match[2] ?? "/" };
 }
 
-/** Returns the target's version prefix, such as `/v1.41`, or "". Engine requests made for the client reuse it. */
+/**
+ * Returns the API version prefix of a request path, such as `/v1.41`, or "" if it has none. Shoal uses the same prefix
+ * when it calls the engine on the client's behalf.
+ */
 export function versionPrefix(target: string): string {
   const { version } = splitVersion(target);
   return version === undefined ? "" : `/v${version}`;
@@ -80,12 +86,15 @@ export function withoutListSlash(path: string): string {
   return path === "/networks/" ? "/networks" : path;
 }
 
-/** Returns the request's entry in proxy-routes.ts. */
+/** Returns the route in proxy-routes.ts that matches the request, if any. */
 export function findProxyRoute(method: string, target: string): ProxyRoute | undefined {
   return matchProxyRoute(method, withoutListSlash(routedPath(target)));
 }
 
-/** Returns whether the request needs shoal's API server on every node, so that the engine alone cannot respond. */
+/**
+ * Returns true if the request must be handled by shoal's API server, on workers as well as managers, rather than by the
+ * engine alone.
+ */
 export function isShoalPath(method: string, target: string): boolean {
   const root = rootOf(routedPath(target));
   if (CLUSTER_ROOTS.has(root) || MERGED_ROOTS.has(root)) return true;
@@ -94,19 +103,24 @@ export function isShoalPath(method: string, target: string): boolean {
 }
 
 /**
- * Returns whether a request lists or inspects containers. The handler only replaces overlay network IDs
- * (routes/container-list.ts), so the engine may respond alone while the agent is down.
+ * Returns true if the request lists or inspects containers. Shoal only replaces overlay network IDs in these responses
+ * (routes/container-list.ts), so they can go straight to the engine while the agent is down.
  */
 export function isContainerRead(method: string, target: string): boolean {
   return findProxyRoute(method, target)?.canEngineRespond !== undefined;
 }
 
-/** Returns whether only the cluster can handle the request. For all other paths the engine has its own response. */
+/**
+ * Returns true for cluster paths such as /services and /nodes, which the local engine cannot serve in shoal's place.
+ */
 export function isClusterOnly(target: string): boolean {
   return CLUSTER_ROOTS.has(rootOf(splitVersion(target).path));
 }
 
-/** Returns whether the connection can become a raw stream without an Upgrade header, which older clients omit. */
+/**
+ * Returns true if the request can turn the connection into a raw stream, as attach does, even without an Upgrade
+ * header. Older clients omit that header.
+ */
 export function canHijack(method: string, target: string): boolean {
   return matchProxyRoute(method, splitVersion(target).path)?.canHijack === true;
 }

@@ -1,10 +1,12 @@
 /**
- * Declares the routes for which the proxy makes a decision of its own: Docker routes that shoal shares with the engine,
- * engine routes that limited roles may call or that reach other nodes, and streaming responses.
+ * Declares the routes that the API proxy must recognize: Docker routes that both shoal and the engine take part in,
+ * engine routes that non-admin users may call or that are forwarded to other nodes, and routes with streaming
+ * responses.
  *
- * The proxy needs these for every request, also in the socket keeper, so they are declared apart from their handlers,
- * which load lazily. A module in ../routes attaches a handler with `route({ ...PROXY_ROUTES.name, handler })`.
- * All other routes are declared in ../routes together with their handlers.
+ * The proxy consults this list for every request, as does the helper process that serves the socket while the agent is
+ * down. The routes are therefore declared separately from their handlers, which are loaded lazily. A module in
+ * ../routes attaches a handler with `route({ ...PROXY_ROUTES.name, handler })`. All other routes are declared in
+ * ../routes together with their handlers.
  */
 import type { RouteDeclaration } from "./declaration.ts";
 
@@ -12,11 +14,14 @@ import type { RouteDeclaration } from "./declaration.ts";
 export type UpstreamName = "engine" | "inner" | "streams";
 
 export type ProxyRoute = RouteDeclaration & {
-  /** Routes of the engine have no handler. */
+  /** The server that receives the request. If it is `engine`, the route has no handler in shoal. */
   upstream: UpstreamName;
   /** Set if workers pass the request straight to the engine. */
   isEngineOnWorkers?: true;
-  /** Set if the handler only adjusts the engine's response. Returns whether the engine can respond without the agent. */
+  /**
+   * Present if shoal's handler only adjusts the engine's response. Returns true if this request can go straight to the
+   * engine while the agent is down.
+   */
   canEngineRespond?: (target: string) => boolean;
   /** Set if the connection can become a raw stream without an Upgrade header, which older clients omit. */
   canHijack?: true;
@@ -116,7 +121,8 @@ export const PROXY_ROUTES = {
     role: "look",
     scope: "filtered",
     upstream: "inner",
-    // The engine knows neither the is-task filter nor the IDs of overlay networks.
+    // The engine cannot handle the is-task or network filters alone, because it knows neither tasks nor the cluster's
+    // network IDs.
     canEngineRespond: (target: string) => !/is-task|network/.test(target),
   },
   inspectContainer: {
@@ -128,7 +134,8 @@ export const PROXY_ROUTES = {
     canEngineRespond: () => true,
   },
 
-  // Requests that change a task's container (stop, rename, remove) are absent on purpose: its service controls it.
+  // Routes that change a container (stop, rename, remove) are deliberately not listed here, because a task's container
+  // is controlled through its service.
   containerLogs: {
     method: "GET",
     path: "/containers/:id/logs",

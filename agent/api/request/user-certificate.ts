@@ -1,5 +1,5 @@
 /**
- * Encodes a user's name, role and stacks in a client certificate, and decodes them. Pure.
+ * Encodes a user's name, role and stacks in a client certificate, and decodes them. No I/O.
  *
  * The certificate carries the role and stacks itself, so managers need no user list. Clients of the local Unix socket
  * have no certificate and always have the admin role.
@@ -13,17 +13,17 @@ export const STACK_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 
 const ORGANISATION = "shoal-api-";
 /**
- * Appended to the role, so that an agent that does not know stack scopes rejects the certificate instead of granting
- * all stacks.
+ * Appended to the role name in the certificate of a user who is restricted to certain stacks. An older agent that does
+ * not support this restriction then rejects the certificate, instead of granting access to all stacks.
  */
 const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const NAME_LENGTH_MAX = 64;
 
 /**
- * Returns the certificate fields that limit a user. They mimic a node certificate, so an older agent that does not know
- * roles rejects the user instead of granting full access. The organization is never a valid cluster ID, so no cluster
- * accepts the certificate as a node's.
+ * Returns the certificate fields that encode a user's role and stacks. They make the certificate look like a node
+ * certificate, so an older agent without role support rejects it instead of granting full access. The certificate
+ * cannot be used as a real node certificate, because its organization field is never a valid cluster ID.
  */
 export function certificateFieldsFor(
   access: Access,
@@ -55,7 +55,10 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
   return access && { name, access, ...(stacks.length === 0 ? {} : { stacks }) };
 }
 
-/** Returns the stacks in a certificate. A malformed name is kept: it matches no stack, but the user remains scoped. */
+/**
+ * Returns the stack names in a certificate. Malformed names are kept although they match no stack, because an empty
+ * list would give the user access to all stacks.
+ */
 function stacksOf({ subjectAltName }: X509Certificate): string[] {
   const names = (subjectAltName ?? "").split(", ");
   return names

@@ -1,4 +1,7 @@
-/** Every route that has a handler. This module takes several megabytes, so the agent imports it on first use. */
+/**
+ * All routes that have a handler. Loading this module takes several megabytes of memory, so the agent imports it on
+ * first use.
+ */
 import { ATTACH_ROUTES } from "./attach.ts";
 import { CONTAINER_LIST_ROUTES } from "./container-list.ts";
 import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";

@@ -24,7 +24,8 @@ import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
 
 /**
- * Timeout for the local bridge to appear after an address is allocated. It takes one assignment and one engine call.
+ * How long to wait for the network's bridge to appear on this node after an address is allocated. This needs one
+ * message from the leader and one engine call.
  */
 const BRIDGE_WAIT_MS = 15_000;
 const BRIDGE_POLL_MS = 50;
@@ -66,7 +67,8 @@ export const ATTACH_ROUTES = [
       let host = { ...body.HostConfig };
       const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
       let { Labels } = body;
-      // Drop a DNS server that shoal set earlier: tools that recreate a container copy it, but the networks may differ.
+      // Remove the DNS server if shoal itself set it on an earlier container. Tools that recreate a container copy this
+      // setting, but the new container may be on different networks.
       if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
       const ids: string[] = [];
       let answering: { id: string; gateway: string } | undefined;
@@ -83,9 +85,9 @@ export const ATTACH_ROUTES = [
           if (given.gateway !== "") answering ??= given;
         }
         if (answering) {
-          // The engine's resolver forwards unknown names to this node's DNS server at the gateway. That does not work
-          // with custom servers or an ndots option, so those containers' queries are redirected instead
-          // (container-dns.ts).
+          // Set the container's DNS server to the network's gateway, where shoal's DNS server listens. The engine's
+          // resolver then forwards unknown names there. This does not work with custom DNS servers or an ndots option,
+          // so container-dns.ts redirects the queries of those containers instead.
           const options = host.DnsOptions?.length
             ? host.DnsOptions
             : readEngineDns(context.ports.engineSocket).options;
@@ -101,7 +103,8 @@ export const ATTACH_ROUTES = [
         // The container will not be created, so release the addresses that were already allocated.
         for (const id of ids) context.ports.attached(id, false);
         if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
-        // The Docker CLI treats a 404 as a missing image, and would pull it and retry.
+        // Respond with 400 instead of 404, because the Docker CLI would take a 404 for a missing image, pull it and
+        // retry.
         throw new ClusterError("invalid-argument", error.message);
       }
       if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
@@ -142,7 +145,8 @@ export const ATTACH_ROUTES = [
     },
   }),
 
-  // Disconnecting is local to this node, but the engine knows the network by a different ID.
+  // A disconnect involves only this node. The handler just translates the cluster's network ID, because the engine
+  // knows the network by a different ID.
   route({
     ...PROXY_ROUTES.disconnectNetwork,
     handler: async (c, context) => {
@@ -156,7 +160,10 @@ export const ATTACH_ROUTES = [
   }),
 ];
 
-/** Returns undefined for an invalid body, which is then forwarded so that the engine reports the error. */
+/**
+ * Parses a request body. Returns undefined if it is invalid; the request is then forwarded unchanged, so that the
+ * engine reports the error.
+ */
 function readOrUndefined<T>(text: string, schema: z.ZodType<T>): T | undefined {
   try {
     return parseBody(text, schema);
@@ -173,13 +180,17 @@ function networksOf(body: z.infer<typeof createSchema>): string[] {
 }
 
 /**
- * `network` is the reference to send to the cluster: the user's own, or the cluster's ID if the user gave the engine's
- * ID of the local bridge. `isBridge` is true if this node has a bridge for it. If the network has been removed, the
- * request must not fall back to that leftover bridge.
+ * A user's reference to a network that may be a cluster network. `network` is the name or ID to look up in the cluster:
+ * what the user typed, or the cluster's ID if the user gave the engine's ID of the local bridge. `isBridge` is true if
+ * this node has a bridge for the network. If the cluster network has been removed, the container must not be attached
+ * to that leftover bridge.
  */
 type ClusterRef = { network: string; isBridge: boolean };
 
-/** Resolves a network reference for the cluster. Returns undefined for one of the engine's own networks. */
+/**
+ * Converts the user's network reference to one that the cluster can look up. Returns undefined if it names a local
+ * engine network.
+ */
 async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef | undefined> {
   if (context.ports.localNode().state !== "active") return undefined;
   const answer = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
@@ -231,7 +242,8 @@ async function attach(
     context.ports.attached(given.id, false);
     throw error;
   }
-  // Tools that recreate a container copy the cluster's network ID, which the engine does not know.
+  // Omit NetworkID. Tools that recreate a container copy the cluster's network ID into it, and the engine does not know
+  // that ID.
   const { NetworkID: _, ...settings } = endpoint;
   if (given.address === "") return { ...given, endpoint: settings };
   const IPAMConfig = {
@@ -289,7 +301,8 @@ async function containerName(context: ApiContext, ref: string): Promise<string |
 }
 
 /**
- * Reports whether the engine used the addresses, and updates the DNS thread before the client can start the container.
+ * Waits for the engine's response, then reports whether the allocated addresses are now in use. Also updates this
+ * node's DNS server, before the client gets the response and can start the container.
  */
 async function settleAttachments(
   context: ApiContext,

@@ -1,10 +1,12 @@
 /**
- * Turns the CAConfig of a swarm update into changes to the cluster object. It handles external CAs and root rotation,
- * which is requested by a higher ForceRotate or by a custom root with either its key or external CAs.
+ * Converts the CAConfig of a swarm update into changes to the cluster object. It handles external CAs and root CA
+ * rotation. A client requests a rotation by increasing ForceRotate, or by supplying a custom root certificate together
+ * with either its key or external CAs.
  *
- * As in Swarm, requesting the current root cancels a rotation in progress, and requesting another root replaces it.
- * Unlike Swarm, shoal verifies an external CA by having it sign a throwaway certificate, and only when its settings
- * change. A rotation may also go from one external CA to another, or away from one that no longer exists.
+ * As in Swarm, supplying the current root cancels a rotation in progress, and supplying a different root replaces that
+ * rotation. Unlike Swarm, shoal verifies an external CA by having it sign a throwaway certificate, and does so only
+ * when the CA's settings change. Shoal can also rotate from one external CA to another, or away from an external CA
+ * that no longer exists.
  *
  * Source: SwarmKit manager/controlapi/ca_rotation.go, validateCAConfig.
  */
@@ -44,7 +46,8 @@ export type CaDeps = {
   random: Random;
   nowMs(): number;
   /**
-   * Resolves if one of the CAs signs a certificate for this manager under that root. @throws {ClusterError} unavailable
+   * Verifies that one of the external CAs at `urls` can sign a certificate for this manager that chains to `rootPem`.
+   * @throws {ClusterError} unavailable
    */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
 };
@@ -94,8 +97,9 @@ function rootsIn(pem: string): string {
 }
 
 /**
- * Drops a root's external CAs when the request supplies that root's key. Supplying the key means that the cluster
- * should sign, but `docker swarm ca` always sends the old entries back. Swarm keeps them and continues to use them.
+ * Returns the external CA entries to keep. If the request supplies a root's private key, the entries for that root are
+ * dropped: the user wants the cluster to sign certificates itself, but `docker swarm ca` always sends the old entries
+ * back. Swarm keeps such entries and continues to use them.
  */
 export function keptExternalCas(
   wanted: CaConfigRequest | undefined,
@@ -113,7 +117,10 @@ function isSameList(a: readonly ExternalCa[], b: readonly ExternalCa[] | undefin
   return JSON.stringify(a) === JSON.stringify(b ?? []);
 }
 
-/** Plans the CA change. @throws {ClusterError} invalid-argument or failed-precondition */
+/**
+ * Returns the changes to the cluster object that the requested CAConfig requires.
+ * @throws {ClusterError} invalid-argument or failed-precondition
+ */
 export async function planCaChange(
   wanted: CaConfigRequest | undefined,
   entries: ExternalCa[],
@@ -162,7 +169,8 @@ export async function planCaChange(
   else await verifyRootCa(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
     const next = sealRoot(ports.vault, root);
-    // Some nodes may already have certificates from the other root, so rotate them back to this one.
+    // The rotation being cancelled may already have issued node certificates under its new root. Start another rotation
+    // to move those nodes back to the current root.
     if (caRotation?.isSigning) return beginRotation(root, { ...cluster, rootCa: next }, ports);
     return { set: { rootCa: next }, unset: caRotation ? ["caRotation"] : [] };
   }

@@ -1,6 +1,6 @@
 /**
- * Mounts a resolv.conf into standalone containers whose networks are all internal. Some engine versions do not forward
- * DNS queries from such networks, so cluster names would not resolve.
+ * Mounts a resolv.conf into standalone containers that are attached only to internal networks. Some engine versions do
+ * not forward DNS queries from such networks, so service names would not resolve.
  */
 import { z } from "zod";
 import { ENGINE_RESOLVER } from "../../../net/dns/resolv-conf-redirect.ts";
@@ -39,7 +39,8 @@ export async function withResolvConf<T extends HostConfig>(
   networks: readonly string[],
 ): Promise<T> {
   const { Binds, Dns, DnsOptions, DnsSearch, Mounts } = host;
-  // Tools that recreate a container copy its mounts, but the old resolv.conf is deleted with the old container.
+  // Remove any resolv.conf mount that shoal added to an earlier container. Tools that recreate a container copy its
+  // mounts, but that file is deleted with the old container.
   const mounts = (Mounts ?? []).filter(({ Source }) => !ports.resolvConfs.isOwn(Source ?? ""));
   const isChosen =
     Dns?.length !== 1 ||

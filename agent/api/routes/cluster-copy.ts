@@ -21,10 +21,13 @@ type Copy = {
   services: Map<string, Service>;
   tasks: Map<ServiceId, TaskList>;
 };
-/** `sorted` caches the tasks in ID order, and is cleared when a task changes. */
+/** Tasks by ID, and the same tasks as a list sorted by ID. `sorted` is a cache that is cleared when a task changes. */
 type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
 
-/** Returns a function that yields a view as fresh as `ports.read`. The view is valid until the next event-loop tick. */
+/**
+ * Returns a function that gives the cached cluster state, which is as up to date as a `ports.read` call. Each result is
+ * valid only until the next event-loop tick.
+ */
 export function createClusterCache(
   ports: Pick<ApiDeps, "read" | "onChanges">,
   keptMs = CACHE_IDLE_MS,
@@ -88,7 +91,8 @@ function applyChanges(copy: Copy, changes: readonly Change[]): void {
       else copy.tasks.delete(serviceId);
     }
   }
-  // Changes arrive in order, and a batch never splits a log entry.
+  // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft
+  // entry arrive in the same batch.
   copy.index = Math.max(copy.index, changes.at(-1)?.index ?? 0);
 }
 

@@ -1,6 +1,7 @@
 /**
- * Lists and inspects containers through the engine, adding what only the cluster knows: the `is-task` filter, which
- * becomes a label filter, and the IDs of overlay networks in filters and responses.
+ * Lists and inspects containers through the engine, adding what only the cluster knows. The `is-task` filter is
+ * converted to a label filter. Overlay network IDs are translated between the cluster's and the engine's, in filters
+ * and in responses.
  */
 import type { Context } from "hono";
 import { z } from "zod";
@@ -64,7 +65,7 @@ function readEngine({ engine }: ApiContext, target: string): Promise<Response> {
   return engine.request(target, { timeoutMs: READ_TIMEOUT_MS });
 }
 
-/** Returns the engine's response with the cluster's network IDs. */
+/** Relays the engine's response, replacing the engine's IDs of overlay networks with the cluster's IDs. */
 async function respond(c: Context, context: ApiContext, response: Response): Promise<Response> {
   if (response.status !== 200) return relayResponse(c, response);
   const body = await translatorOf(context)(response);

@@ -1,4 +1,4 @@
-/** The dependencies that every route handler receives, and helpers for proposing changes. */
+/** The dependencies that every route handler receives, and helpers for writing changes to the cluster state. */
 import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
@@ -15,7 +15,7 @@ import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 export type ApiContext = {
   ports: ApiDeps;
   engine: Engine;
-  /** Undefined if this agent cannot replace its own binary. */
+  /** Installs a new shoal binary on this host. Undefined if this agent cannot replace its own binary. */
   upgrade: HostUpgrade | undefined;
   /** Serializes changes that allocate a subnet. */
   serialize: SerialQueue;
@@ -29,7 +29,8 @@ export function registryAuth(c: Context): string | undefined {
 }
 
 /**
- * Authorizes the actions for the current caller and proposes them. Errors use the format of Swarm's control API.
+ * Checks that the current caller may make these changes, and proposes them to Raft. Errors use the format of Swarm's
+ * control API.
  * @throws {ClusterError} forbidden, or any error of ApiDeps.propose
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
@@ -44,12 +45,13 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
   }
 }
 
-/** Maximum attempts at an update that races with the managers' own writes to the same object. */
+/** The maximum number of attempts at an update when the managers concurrently write to the same object. */
 const PROPOSE_ATTEMPTS_MAX = 5;
 
 /**
- * Builds an action from the current state and proposes it, retrying on version conflicts. A client's version stays
- * valid until the spec changes (spec-versions.ts), so a concurrent status write by a manager must not fail the request.
+ * Builds a change from the current state and proposes it to Raft, retrying on version conflicts. Managers also change
+ * an object's version when they update its status. That must not fail the request, because the version that a client
+ * sent stays valid until the spec itself changes (spec-versions.ts).
  * @throws {ClusterError} version-conflict if the spec was changed concurrently.
  */
 export async function proposeWithRetry(

@@ -6,7 +6,10 @@ import type { Engine } from "../../engine/client.ts";
 import { createRecent } from "../../host/recent.ts";
 
 const NETWORK_IDS_MAX = 10_000;
-/** Requiring "EndpointID" next rules out a user label named NetworkID: labels are sorted, so it would come before. */
+/**
+ * Matches the NetworkID field of a container's endpoint in the engine's JSON. The lookahead for "EndpointID" excludes a
+ * user's label named NetworkID: labels are sorted alphabetically, so a label named EndpointID can never follow it.
+ */
 const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
 const listSchema = z.array(
@@ -40,9 +43,9 @@ export async function engineNetworkNames(
 }
 
 /**
- * Returns a function that reads a container list or inspection and replaces the engine's IDs of the cluster's
- * networks with the cluster's. Compose recreates a container whose network ID differs from the network's own.
- * The JSON is not parsed, since it holds 64-bit numbers.
+ * Returns a function that reads the engine's response to a container list or inspect request, and replaces the ID of
+ * each overlay network's local bridge with the cluster's network ID. Otherwise Compose would see mismatching IDs and
+ * recreate the container. The replacement is textual, because parsing the JSON would round its 64-bit numbers.
  */
 export function createNetworkIdTranslator(engine: Engine): (response: Response) => Promise<string> {
   /** Maps the engine's network IDs to the IDs that clients see. The mapping never changes. */
@@ -53,7 +56,8 @@ export function createNetworkIdTranslator(engine: Engine): (response: Response) 
     const unknown = [...ids].filter((id) => shown.get(id) === undefined);
     if (unknown.length > 0) {
       const networks = checkShape(await engine.getJson("/networks"), listSchema);
-      // A stopped container may name a network that is gone.
+      // Map each unknown ID to itself by default, because a stopped container may refer to a network that no longer
+      // exists.
       for (const id of unknown) shown.set(id, id);
       for (const { Id, Labels } of networks) shown.set(Id, Labels?.[NETWORK_ID_LABEL] ?? Id);
     }

@@ -15,7 +15,7 @@ import { parseTime } from "./events.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
-/** Maximum entries in a response. The newest matches are kept. */
+/** The maximum number of entries in a response. If more match, the newest are returned. */
 const ENTRIES_MAX = 5_000;
 const SINCE_DEFAULT = "24h";
 
@@ -84,7 +84,8 @@ export const EVENT_LOG_ROUTES = [
           .filter(isServiceInScope)
           .map((service) => nowObject(service.id, describeService(service))),
       }));
-      // Use the unfiltered log: its start also shows since when the caller's objects are known to be unchanged.
+      // Report the time of the log's first entry, even if the caller may not see that entry. It tells the caller how
+      // far back the history goes.
       const [first] = written;
       return c.json({
         atMs,

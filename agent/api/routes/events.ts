@@ -21,7 +21,10 @@ const ENGINE_TIMEOUT_MS = 20_000;
 export const EVENT_STREAMS_MAX = 256;
 /** Maximum events queued for a client. A slower client is disconnected, as the engine does. */
 const WAITING_MAX = 10_000;
-/** How long past cluster events are held back, so that older engine events can be sent first. */
+/**
+ * How long cluster events replayed for `since` are delayed, so that older events replayed by the engine can be sent
+ * first.
+ */
 const PAST_FLUSH_MS = 100;
 /** Longest engine line that is buffered whole. A longer line is forwarded in chunks. */
 const LINE_BYTES_MAX = 1024 * 1024;
@@ -92,7 +95,7 @@ export const EVENT_ROUTES = [
               includes: () => false,
               mark: "",
             });
-      // The cast is safe because every engine response to this request has a body.
+      // The cast excludes status codes without a body, which the engine never returns for this request.
       return c.body(body, engine.status as ContentfulStatusCode, headers);
     },
   }),
@@ -117,7 +120,10 @@ function mayMatch(filters: Filters): boolean {
   return !ENGINE_KINDS.some((kind) => filters.has(kind));
 }
 
-/** Applies Docker's event filters. Unlike in Swarm, a filter on a container's name never matches a service. */
+/**
+ * Returns true if a cluster event matches Docker's event filters. Unlike in Swarm, a `container` filter never matches a
+ * service of that name.
+ */
 export function matches(event: ClusterEvent, filters: Filters): boolean {
   if (!mayMatch(filters)) return false;
   const has = (key: string, value: string) => filters.get(key)?.includes(value) ?? true;
@@ -146,7 +152,7 @@ export function matches(event: ClusterEvent, filters: Filters): boolean {
 
 type Test = (event: ClusterEvent) => boolean;
 
-/** Selects the past events to replay. Without `since` there are none. */
+/** Returns a predicate that selects the past events to replay. If `since` is absent, it selects none. */
 function isSince(since: string | undefined, nowMs: number): Test {
   const sinceMs = since ? parseTime(since, nowMs) : undefined;
   return (event) => sinceMs !== undefined && event.atMs >= Math.floor(sinceMs);
@@ -189,7 +195,7 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   const { engine, mark } = options;
   /** Cluster events that are not yet written, oldest first. */
   let waiting: ClusterEvent[] = options.past.filter((event) => options.includes(event));
-  /** True while the engine may still replay lines that are older than the waiting events. */
+  /** True while the engine may still send past events that are older than the cluster events in `waiting`. */
   let isOrdering = waiting.length > 0;
   /** The engine's incomplete last line. */
   let rest: Uint8Array = new Uint8Array(0);
@@ -265,7 +271,7 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
     if (text !== "") out.push(Buffer.from(text));
     return out;
   };
-  /** Interleaves complete engine lines with the waiting cluster events by time. */
+  /** Merges complete lines of engine events with the queued cluster events, in order of time. */
   const ordered = (lines: Uint8Array): Uint8Array[] => {
     const out: Uint8Array[] = [];
     for (let from = 0; from < lines.length; ) {

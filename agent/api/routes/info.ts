@@ -70,7 +70,7 @@ export const INFO_ROUTES = [
       const { engine } = context;
       const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
       const swarm = await swarmInfo(context);
-      // The Docker CLI prints only the top-level warnings, so copy the swarm's warnings there.
+      // The Docker CLI prints only the top-level Warnings field, so copy the warnings of the Swarm section there.
       const { Warnings: own } = swarm;
       const firewall = await firewallProblem(info);
       const added = [
@@ -107,7 +107,10 @@ function engineWarnings({ ports }: ApiContext, info: unknown): string[] {
   return warnings.map((warning) => `WARNING: ${warning}`);
 }
 
-/** The responses to swarm init and swarm update have no field for warnings, so docker info shows these. */
+/**
+ * Returns warnings about Raft settings that shoal ignores. They appear in `docker info`, because the responses to swarm
+ * init and swarm update have no field for warnings.
+ */
 function raftWarnings({ spec: { Raft } }: Cluster): string[] {
   const defaults = defaultClusterSpec().Raft;
   const reasons = [
@@ -133,7 +136,10 @@ function apiWarnings({ ports }: ApiContext): string[] {
   return text === undefined ? [] : [`WARNING: ${text}`];
 }
 
-/** Source: moby daemon/server/router/system, pingHandler. */
+/**
+ * Returns the value of the `Swarm` header in the /_ping response. Source: moby daemon/server/router/system,
+ * pingHandler.
+ */
 function swarmHeader(node: LocalNode): string {
   if (node.state !== "active") return node.state;
   return `active/${node.isManager ? "manager" : "worker"}`;
@@ -178,7 +184,10 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
   }
 }
 
-/** Explains why the cluster's feature level is below this binary's, which is normal during an upgrade. */
+/**
+ * Returns the warning that the cluster's feature level (the set of features that all managers support) is lower than
+ * this binary's. This is normal during an upgrade.
+ */
 function levelWarning(view: ClusterView): string {
   const old = oldManagers(view, OWN_LEVEL);
   const why =
@@ -188,7 +197,10 @@ function levelWarning(view: ClusterView): string {
   return `WARNING: The cluster is at feature level ${clusterLevel(view)}, but this version of shoal supports ${OWN_LEVEL}: ${why}.`;
 }
 
-/** Warns during a mass disconnect, because rescheduling of the affected nodes' tasks is on hold. */
+/**
+ * Returns a warning if many nodes became unreachable at the same time, in which case the leader delays rescheduling
+ * their tasks.
+ */
 function massDisconnectWarnings(view: ClusterView): string[] {
   const silent = massDisconnectedNodes(view);
   if (silent.length === 0) return [];

@@ -90,7 +90,10 @@ async function streamLogs(
   });
 }
 
-/** @throws {ClusterError} invalid-argument for a plugin, which has no logs. */
+/**
+ * Returns true if the task's container has a TTY.
+ * @throws {ClusterError} invalid-argument for a plugin task, which has no logs.
+ */
 function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   if (!PluginSpec) return ContainerSpec.TTY === true;
   throw new ClusterError(
@@ -137,7 +140,7 @@ function parseTail(text: string): number | undefined {
 }
 
 function parseSince(text: string): string | undefined {
-  // A time before 1970 excludes nothing.
+  // Zero or a negative timestamp would exclude no log lines, so treat it as no filter.
   if (text === "" || text === "0" || /^-\d{1,12}$/.test(text)) return undefined;
   if (/^\d{1,12}(?:\.\d{1,9})?$/.test(text)) return text;
   throw new ClusterError(
@@ -184,7 +187,7 @@ function logBody(
               return;
             }
             const bytes = renderItems(items, format, nowText);
-            // An empty chunk would not trigger another pull.
+            // Keep reading if there is nothing to send. After an empty chunk, the stream would not call `pull` again.
             if (bytes.length === 0) continue;
             controller.enqueue(bytes);
             return;

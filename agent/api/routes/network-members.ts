@@ -1,6 +1,6 @@
 /**
  * Renders the `Peers` (nodes) and verbose `Services` fields of an overlay network inspection. Swarm learns these by
- * gossip; shoal reads them from the cluster state. Pure.
+ * gossip; shoal reads them from the cluster state. No I/O.
  *
  * Source: moby daemon/network (buildDetailedNetworkResources), libnetwork agent.go (Services).
  */
@@ -11,7 +11,7 @@ import { networkIdsOf } from "../../../core/store/claims.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { Json } from "../../specs/render/render.ts";
 
-/** Peer names have the same length as Swarm's gossip names. */
+/** The length of a name in the `Peers` list, the same as in Swarm. */
 const PEER_NAME_LENGTH = 12;
 
 /** Returns the nodes that have a running task or an attached container on the network, sorted by name. */
@@ -58,7 +58,8 @@ export function renderNetworkServices(
       return [
         service.spec.Name,
         {
-          // Swarm prints "<nil>" for a missing VIP, but newer clients parse this field as an address.
+          // Use an empty string if there is no VIP. Swarm returns "<nil>", but newer clients parse this field as an
+          // address.
           VIP: vip?.address ?? "",
           Ports: network.spec.Ingress ? ingressPorts(service) : [],
           LocalLBIndex: 0,

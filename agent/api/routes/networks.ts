@@ -1,7 +1,8 @@
 /**
  * Routes for /networks, which merge the cluster's networks with the local engine's. On each node an overlay network is
  * implemented by an engine bridge with the label `shoal.network.id`; users see the overlay network, never that bridge.
- * For a swarm-scoped network with a local driver (local-network.ts) they see the engine's details.
+ * For a swarm-scoped network with a local driver such as macvlan (local-network.ts), users see the details of the
+ * engine's network.
  *
  * Source: Docker Engine API, tag Network; moby daemon/server/router/network.
  */
@@ -53,7 +54,10 @@ import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
 
 const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] as const;
-/** Concurrent creations can choose the same subnet or VXLAN ID. The loser retries up to this many times. */
+/**
+ * The maximum number of attempts to create a network. An attempt fails if a concurrent request chose the same subnet or
+ * VXLAN ID first.
+ */
 const CREATE_TRIES_MAX = 20;
 
 const engineNetworkSchema = z.looseObject({
@@ -109,7 +113,7 @@ export const NETWORK_ROUTES = [
         return isAgain ? forward(context, c, "/networks/create", text) : answer;
       }
       rejectPredefinedName(request.Name);
-      // As in Swarm, "not a manager" takes precedence over validation errors.
+      // This read throws on a worker. As in Swarm, the "not a manager" error takes precedence over validation errors.
       await ports.read((view) => view.index);
       checkNetworkRequest(request);
       if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
@@ -174,7 +178,8 @@ export const NETWORK_ROUTES = [
       const found = await findAny(context, c.req.param("id"), "");
       if (found.type === "local") {
         requireAdmin("removing a local network");
-        // Only managers may remove a cluster network. On a worker `read` throws, which protects the bridge.
+        // If this is the local bridge of a cluster network, only a manager may remove it. On a worker, `read` throws
+        // the "not a manager" error.
         if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
         await refuseConfigInUse(context, found.network);
         return forward(context, c, `/networks/${found.network.Id}`);
@@ -214,7 +219,9 @@ async function statusOf(context: ApiContext, c: Context, network: Network): Prom
   return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
 }
 
-/** Renders a local bridge as its overlay network. Workers have no other information about the network. */
+/**
+ * Renders an overlay network from its local bridge, which is the only information that a worker has about the network.
+ */
 function asSeenByWorker(network: EngineNetwork): Json {
   const id = clusterIdOf(network);
   if (id === undefined) return network;
@@ -230,9 +237,9 @@ type Found =
 type Candidate = { ids: string[]; name: string; found: Found };
 
 /**
- * Finds a cluster or engine network by ID, name or ID prefix. The engine's `bridge`, `host` and `none` hide the
- * cluster's networks of those names, unless the lookup is by ID or has `scope=swarm`. The leftover bridge of a removed
- * cluster network is never found; it disappears with its last container.
+ * Finds a cluster network or a local engine network by ID, name or ID prefix. The names `bridge`, `host` and `none`
+ * exist in both; they resolve to the engine's network unless the request has `scope=swarm`. A bridge left over from a
+ * removed cluster network is never returned; it is removed when its last container leaves.
  * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous
  */
 async function findAny(context: ApiContext, ref: string, scope: string): Promise<Found> {
@@ -273,7 +280,10 @@ async function findAny(context: ApiContext, ref: string, scope: string): Promise
   return choose(candidates.filter(isVisible), ref);
 }
 
-/** @throws {ClusterError} not-found, invalid-argument when ambiguous */
+/**
+ * Returns the network that `ref` identifies, trying the full ID, then the name, then an ID prefix.
+ * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ */
 function choose(candidates: readonly Candidate[], ref: string): Found {
   if (ref === "") throw notFound(ref);
   const byId = candidates.find((candidate) => candidate.ids.includes(ref));
@@ -292,8 +302,8 @@ function choose(candidates: readonly Candidate[], ref: string): Found {
 }
 
 /**
- * Returns the cluster networks that a worker can show: those with a local bridge, and attachable ones. The leader
- * confirms whether a bridge's network still exists. If it is unreachable, the bridges are assumed to be valid.
+ * Returns the cluster networks that a worker can show: networks with a bridge on this node, and attachable networks.
+ * The worker asks the leader whether each bridge's network still exists, and assumes so if the leader is unreachable.
  */
 async function clusterNetworksOfWorker(
   context: ApiContext,
@@ -396,7 +406,8 @@ async function refuseLocalName(context: ApiContext, name: string): Promise<void>
 }
 
 /**
- * Protects a config-only network that a cluster network was created from. The engine does not know of this dependency.
+ * Rejects the removal of a config-only network if a swarm-scoped network was created from it. The engine does not know
+ * of this dependency, and would allow the removal.
  */
 async function refuseConfigInUse(context: ApiContext, network: EngineNetwork): Promise<void> {
   const networks = checkShape(

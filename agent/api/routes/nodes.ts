@@ -98,7 +98,8 @@ export const NODE_ROUTES = [
         return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
       });
       await proposed.catch((error: unknown) => {
-        // A manager that demotes itself may stop before it sees the result of the proposal. That counts as success.
+        // Ignore the error if this manager has just demoted itself. It may stop being a manager before it receives the
+        // confirmation of its own update.
         if (!isOwnDemotion || ports.localNode().isManager) throw error;
       });
       return c.body(null, 200);
@@ -166,8 +167,9 @@ function matches(node: NodeObject, filters: Filters): boolean {
 }
 
 /**
- * Validates a filter and lowercases its values, which are case-insensitive in Swarm. @throws {ClusterError}
- * invalid-argument
+ * Validates a filter's values against the allowed `words` and lowercases them, because they are case-insensitive in
+ * Swarm.
+ * @throws {ClusterError} invalid-argument
  */
 function enumFilterOf(
   filters: Filters,
@@ -191,8 +193,9 @@ function oneOf<W extends string>(field: string, value: string, words: readonly W
 }
 
 /**
- * Rejects promoting a node below the cluster's feature level (core/store/levels.ts), which could not act as a manager.
- * A node that has never connected has no known level and is accepted.
+ * Rejects the promotion of a node whose shoal version does not support the cluster's feature level
+ * (core/store/levels.ts), because it could not act as a manager. A node that has never connected is accepted, since its
+ * version is unknown.
  */
 function refuseOldManager(view: ClusterView, node: NodeObject): void {
   const needed = clusterLevel(view);
@@ -203,7 +206,10 @@ function refuseOldManager(view: ClusterView, node: NodeObject): void {
   );
 }
 
-/** Rejects promoting a node behind NAT. Managers connect to each other, so it would never receive the Raft log. */
+/**
+ * Rejects the promotion of a node behind NAT. The other managers could not connect to it, so it would never receive the
+ * Raft log.
+ */
 function refuseManagerBehindNat({ description, dataPathAddr }: NodeObject): void {
   if (!description?.behind || description.isLetThrough) return;
   const { Hostname, behind } = description;
@@ -222,7 +228,8 @@ function refuseLastManager(view: ClusterView, node: NodeObject): void {
 /** Rejects a demotion unless the remaining reachable managers form a quorum. Source: SwarmKit CanRemoveMember. */
 function refuseQuorumLoss(node: NodeObject, raft: RaftStatus): void {
   const voters = raft.members.filter((member) => !member.isLearner);
-  // The node is not a voter yet, for example because it was promoted a moment ago.
+  // Demoting a node that is not a Raft voter cannot affect the quorum. A node that was just promoted is not a voter
+  // yet.
   if (!voters.some((member) => member.nodeId === node.id)) return;
   const rest = voters.filter((member) => member.nodeId !== node.id);
   const reachable = rest.filter(

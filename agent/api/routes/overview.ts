@@ -154,8 +154,8 @@ function summarizeUpdate(
 }
 
 /**
- * Groups the tasks that an update created (`made`) into batches. The first tasks of a batch's slots share a creation
- * time.
+ * Groups the tasks that a rolling update created (`made`) into the batches in which they were rolled out. Slots are in
+ * the same batch if their first new tasks have the same creation time.
  */
 function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): OverviewBatch[] {
   const slots = [...Map.groupBy(made.toSorted(compareTasks), slotKeyOf).values()];
@@ -171,7 +171,10 @@ function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): Overv
     });
 }
 
-/** Summarizes one slot of a batch. `slot` lists the slot's tasks, oldest first. */
+/**
+ * Summarizes one replica's progress in a batch of a rolling update. `slot` lists the tasks that the update created for
+ * this replica, oldest first.
+ */
 function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): OverviewBatchTask[] {
   const newest = slot.findLast(shouldRun) ?? slot.at(-1);
   if (!newest) return [];

@@ -1,6 +1,7 @@
 /**
- * Serves POST /networks/prune for both cluster and engine networks. The store and the engine each refuse to remove a
- * network in use. Local bridges of cluster networks are never pruned, because a task may be about to use them.
+ * Serves POST /networks/prune for both cluster networks and local engine networks. Networks in use are safe, because
+ * both the cluster and the engine refuse to remove them. Local bridges of cluster networks are never pruned, because a
+ * task may be about to use them.
  *
  * Source: moby daemon/prune.go (clusterNetworksPrune, localNetworksPrune).
  */
@@ -93,8 +94,8 @@ async function pruneCluster(context: ApiContext, isWanted: IsWanted): Promise<st
 }
 
 /**
- * Prunes engine networks one by one. The engine's prune combines `label!` filters with AND, so it cannot exclude both
- * the user's labels and the label of cluster bridges.
+ * Removes unused local networks one by one, instead of calling the engine's prune. The engine combines `label!` filters
+ * with AND, so it could not exclude both the user's labels and the label that marks the bridges of cluster networks.
  */
 async function removeUnused(context: ApiContext, isWanted: IsWanted): Promise<string[]> {
   const filters = encodeURIComponent('{"type":["custom"],"dangling":["true"]}');

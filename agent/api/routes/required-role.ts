@@ -17,8 +17,9 @@ const findLoaded = createRouteMatcher<RouteDeclaration>([
 let lazyMatcher: Promise<RouteMatcher<RouteDeclaration>> | undefined;
 
 /**
- * Returns the lowest role that may send the request. An undeclared route requires the admin role, so that new engine
- * routes are closed by default. Loads the remaining routes only if no route that is loaded at startup matches.
+ * Returns the lowest role that may send the request. An undeclared route requires the admin role, so that routes added
+ * by a newer engine are denied by default. The full route list is imported only if the request matches none of the
+ * routes loaded at startup.
  */
 export async function requiredRole(
   request: Pick<RequestHead, "method" | "target" | "wantsUpgrade">,
@@ -27,7 +28,8 @@ export async function requiredRole(
   const method = request.method === "HEAD" ? "GET" : request.method;
   const found = findLoaded(method, path) ?? (await loadMatcher())(method, path);
   const role = found?.role ?? "all";
-  // An upgraded connection carries arbitrary bytes, so the viewer and operator roles never grant one.
+  // After an HTTP Upgrade the client can send arbitrary bytes, so it is never allowed on routes open to the viewer
+  // ("look") or operator ("run") role. Require the admin role ("all") instead.
   return request.wantsUpgrade && (role === "look" || role === "run") ? "all" : role;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Removes data that a limited user may not see from responses that were built without knowing the caller: responses of
- * the engine or other nodes, and error messages.
+ * Removes data that a non-admin user may not see from responses that were built without knowing the caller: responses
+ * from the engine or from other nodes, and error messages.
  */
 import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { z } from "zod";
@@ -66,20 +66,23 @@ export function responseFilter(context: ApiContext): Hono {
   return app;
 }
 
-/** Removes `limit` from a limited user's request and returns it: the engine would apply it before the filter. */
+/**
+ * Removes the `limit` parameter from a non-admin user's request and returns its value, to be applied after filtering.
+ * The engine would apply it before the hidden containers are filtered out.
+ */
 function takeLimit(c: Context): number | undefined {
   const caller = currentCaller();
   const url = new URL(c.req.url);
   const limit = Number(url.searchParams.get("limit"));
   if (!caller || !isLimited(caller) || !Number.isInteger(limit) || limit <= 0) return undefined;
   url.searchParams.delete("limit");
-  // In the engine a limit includes stopped containers.
+  // With `limit`, the engine also lists stopped containers. Set `all` to keep that behavior.
   url.searchParams.set("all", "1");
   c.req.raw = new Request(url.href, c.req.raw);
   return limit;
 }
 
-/** Rewrites the body of a successful GET by a limited user. */
+/** Returns middleware that applies `filter` to the JSON response of a successful GET request by a non-admin user. */
 function filterJson(filter: (body: unknown, caller: Caller) => unknown): MiddlewareHandler {
   return async (c, next) => {
     await next();
@@ -109,11 +112,13 @@ function pick(map: Record<string, unknown>, keys: ReadonlySet<string> | undefine
 
 /** Hides other stacks' objects in an error message, such as the service that already publishes a port. */
 async function redactError(context: ApiContext, c: Context): Promise<void> {
-  // A 404 only repeats the request. After a 503 the cluster state cannot be read.
+  // Skip 404, whose message only repeats the name that the user sent, and 503, which means that the cluster state is
+  // unavailable.
   if ([404, 503].includes(c.res.status)) return;
   const foreign = await readIfManager(context, foreignNames);
   if (!foreign) return;
-  // Hiding a word that the user sent would confirm that an object has this name.
+  // Do not redact words that appear in the user's own request. Redacting such a word would reveal that a hidden object
+  // has this name.
   const sent = `${c.req.url} ${c.req.method === "GET" ? "" : await c.req.text()}`;
   for (const word of sent.match(WORD) ?? []) foreign.delete(word);
   replaceBody(c, { message: redact(renderProblem(c.error).message, foreign) });
@@ -132,14 +137,17 @@ export function foreignNames(view: ClusterView): Set<string> {
   return namesIn(view).difference(namesIn(scopedView(view)));
 }
 
-/** Replaces foreign names, and names of their tasks such as `bank_db.1`. */
+/**
+ * Replaces each name in `foreign` (objects that the caller may not see) with a placeholder. Also replaces task names
+ * derived from them, such as `bank_db.1`.
+ */
 export function redact(text: string, foreign: ReadonlySet<string>): string {
   return text.replace(WORD, (word) =>
     foreign.has(word) || foreign.has(word.split(".")[0] ?? "") ? HIDDEN : word,
   );
 }
 
-/** Drops the findings that mention an object outside the caller's stacks. */
+/** Removes the findings of a `shoal net doctor` report that mention an object outside the caller's stacks. */
 export async function filterNetReport(
   { ports }: ApiContext,
   report: NetReport,
@@ -171,13 +179,14 @@ export async function filterConnections(
 }
 
 /**
- * Drops the metrics of services outside the caller's stacks. A worker does not know their stacks, so it drops them all.
+ * Removes the metrics of services outside the caller's stacks. A worker does not know which stack a service belongs to,
+ * so it removes all per-service metrics for such a caller.
  */
 export function filterMetrics({ ports }: ApiContext, text: string): string {
   if (!currentCaller()?.stacks) return text;
   let own = new Set<string>();
   try {
-    // Metrics must stay available without a quorum.
+    // Read this manager's local copy of the state, so that metrics stay available without a quorum.
     own = ports.logs.readLocal((view) => visibleMembers(view).services);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;

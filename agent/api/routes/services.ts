@@ -189,8 +189,8 @@ function clientSupports(c: Context, version: string): boolean {
 }
 
 /**
- * Reads the service spec, dropping fields that the client's API version does not have. Fields added after 1.41 are
- * always accepted, because the negotiated version is capped by the local engine, which may be older.
+ * Reads the service spec from the request, dropping fields that the client's API version does not have. Fields added
+ * after API 1.41 are always accepted, because an old local engine forces even new clients to negotiate a low version.
  * Source: moby daemon/server/router/swarm/helpers.go.
  */
 async function readServiceSpec(c: Context): Promise<ParsedServiceSpec> {
@@ -232,7 +232,8 @@ function freshName(view: ClusterView, context: ApiContext): string {
 }
 
 /**
- * Resolves the spec's networks and calls `use` with the result, both in the same view.
+ * Resolves the network references in a service spec, and calls `use` with the resolved spec and the same snapshot of
+ * the cluster state.
  * @throws {ClusterError} not-found for an unknown network; forbidden for a local network.
  */
 async function readSpec<T>(
@@ -270,7 +271,7 @@ async function readPinnedSpec(context: ApiContext, c: Context) {
   const parsed = await readServiceSpec(c);
   const spec = normaliseServiceSpec(parsed);
   const warnings = droppedFieldWarnings(parsed);
-  // Plugins are not images, so they are not pinned.
+  // Skip pinning if the client pins images itself, or if the service runs a plugin rather than an image.
   if (clientSupports(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec)
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));

@@ -155,7 +155,7 @@ export const SHOAL_ROUTES = [
     path: "/shoal/v1/restore",
     role: "all",
     scope: "cluster",
-    // Only the server's limit applies (inner-server.ts).
+    // No route-specific size limit. The server-wide limit in inner-server.ts still applies.
     bodyBytesMax: Number.POSITIVE_INFINITY,
     openapi: {
       operationId: "restore",
@@ -257,7 +257,8 @@ export const SHOAL_ROUTES = [
       const ref = c.req.param("ref");
       const { report, published } = await ports.read((view) => {
         const found = whyReport(view, ref, ports.nowMs());
-        // Scheduler messages name the tasks that hold a node's ports and resources, which may belong to other stacks.
+        // Redact the names of other stacks' objects. Scheduler messages name the tasks that occupy a node's ports and
+        // resources, and those tasks may belong to any stack.
         const foreign = foreignNames(view);
         for (const reason of found.pending
           .flatMap(({ nodes }) => nodes)
@@ -277,7 +278,8 @@ export const SHOAL_ROUTES = [
     },
   }),
 
-  // The proxy handles valid requests (remote/remote-containers.ts), so this handler only reports errors.
+  // The API proxy serves valid port forwarding requests itself (remote/remote-containers.ts). Only invalid requests
+  // reach this handler, which reports the error.
   route({
     method: "POST",
     path: "/shoal/v1/forward/:ref/:port",
@@ -386,7 +388,9 @@ function isAvailability(text: string): text is NodeAvailability {
   return text === "active" || text === "pause" || text === "drain";
 }
 
-/** Returns the cluster's feature level, and the outdated managers that prevent raising it. */
+/**
+ * Returns the cluster's feature level, and the managers whose older shoal version prevents the level from being raised.
+ */
 function levelBody(view: ClusterView) {
   return { cluster: clusterLevel(view), heldBackBy: oldManagers(view, OWN_LEVEL) };
 }

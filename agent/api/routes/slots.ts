@@ -1,4 +1,4 @@
-/** Routes that list, move and release the slots of a stateful service. Each slot is pinned to a node. */
+/** Routes that list, move and release the slots (replicas) of a stateful service. Each slot is pinned to a node. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -36,13 +36,16 @@ const NAMES_MAX = 3;
 export type SlotInfo = {
   Slot: number;
   Name: string;
-  /** The pinned node. Absent before the slot is first scheduled, and after it is unpinned. */
+  /** The node that the slot is pinned to. Absent before the slot is first scheduled, and after it is unpinned. */
   Node?: { ID: string; Hostname: string; State: string };
   /** The slot's addresses, keyed by network name. */
   Addresses: Record<string, string>;
   /** State of the slot's current task. */
   TaskState?: string;
-  /** False for a slot above the replica count, whose node and addresses are kept for a later scale-up. */
+  /**
+   * True if the slot is within the replica count. After a scale-down, an unused slot keeps its node and addresses for a
+   * later scale-up.
+   */
   IsUsed: boolean;
 };
 
@@ -164,7 +167,8 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
 }
 
 /**
- * Rejects a move if the replacement task could not start on `node` (or on any node), because a move stops the old task.
+ * Rejects moving a slot if its replacement task could not be scheduled on `node` (or, without `node`, on any node). The
+ * move would stop the old task and leave the slot without a running one.
  */
 function refuseUnschedulableMove(
   view: ClusterView,
@@ -220,7 +224,10 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
   );
 }
 
-/** @throws {ClusterError} not-found */
+/**
+ * Parses the number of one of the service's slots.
+ * @throws {ClusterError} not-found
+ */
 function parseSlot(service: Service, text: string): number {
   const slot = Number(text);
   if (/^[1-9]\d{0,5}$/.test(text) && isKnown(service, slot)) return slot;

@@ -27,11 +27,14 @@ import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
 
 /**
- * Maximum attempts at a deployment. It can race with the allocator's writes to services, or lose a subnet to another
- * network.
+ * The maximum number of attempts at a deployment. An attempt can fail because the IP allocator concurrently updated one
+ * of the services, or because another new network took the same subnet.
  */
 const DEPLOY_TRIES_MAX = 10;
-/** Error codes that a concurrent change can cause. If the cause is permanent, planning fails on the next attempt. */
+/**
+ * The error codes after which a deployment is retried, because a concurrent change can cause them. If the cause is
+ * permanent, the retry fails while it computes the changes.
+ */
 const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   "version-conflict",
   "failed-precondition",
@@ -43,8 +46,8 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set([
 /** Maximum concurrent registry lookups. */
 const PINS_AT_ONCE = 8;
 /**
- * Maximum number of JSON values (files, variables, contents) in a request. Values inside the Compose files do not
- * count.
+ * The maximum number of JSON values in a request body, counting its files, variables and file contents. Each Compose
+ * file is a single string and counts as one value.
  */
 const REQUEST_VALUES_MAX = 50_000;
 const RESOLVE_MODES = ["always", "changed", "never"] as const;
@@ -67,15 +70,21 @@ const rollbackSchema = z.strictObject({ RegistryAuth: requestSchema.shape.Regist
 type StackRequest = z.output<typeof requestSchema>;
 /** Body of POST /shoal/v1/stacks/{name}/rollback, which may be empty. */
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
-/** Body of PUT /shoal/v1/stacks/{name} and of its plan. */
+/** The request body of PUT /shoal/v1/stacks/{name}, and of the route that previews that deployment. */
 export type StackRequestBody = z.input<typeof requestSchema>;
 type DesiredStack = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
-  /** The images of the revision being restored. If absent, images are resolved through their registries. */
+  /**
+   * For a rollback, the image of each service in the revision being restored. If absent, images are resolved through
+   * their registries.
+   */
   images?: ReadonlyMap<string, string>;
 };
 
-/** A stack request includes the contents of every file, even of files that are already stored. */
+/**
+ * The size limit of a stack request. It is large because a request includes the contents of every referenced file, even
+ * files that the cluster already stores.
+ */
 const STACK_BYTES_MAX = 16 * 1024 * 1024;
 
 const DEPLOY_REQUEST = {
@@ -364,7 +373,10 @@ type Options = Pick<StackRequest, "Prune" | "ResolveImage" | "Token" | "Registry
 
 type Images = Awaited<ReturnType<typeof resolveImages>>;
 
-/** Plans a deployment. Warnings about the Compose files come first, then those from registries. */
+/**
+ * Computes the changes that a deployment would make. In the result, warnings about the Compose files come before
+ * warnings from registries.
+ */
 async function makePlan(
   context: ApiContext,
   name: string,
@@ -418,8 +430,9 @@ async function deploy(
 }
 
 /**
- * Plans and proposes a change, and starts again if a concurrent change gets in first. `prepare` may be slow and runs
- * concurrently. The function that it returns is serialized, so that concurrent deployments choose different subnets.
+ * Computes changes and proposes them to Raft, retrying from the start after a conflict with a concurrent change.
+ * `prepare` does the slow work and may run for several requests at once. It returns a function that computes the
+ * changes. These functions run one at a time, so that concurrent deployments choose different subnets.
  */
 async function planAndPropose<T>(
   context: ApiContext,
@@ -479,8 +492,9 @@ function imageLabel(spec: ServiceSpec): string {
 }
 
 /**
- * Returns the actions that remove a stack and every service with its label, however it was created. Networks, secrets
- * and configs are removed once unused (core/orchestrator/stack-reaper.ts).
+ * Returns the changes that remove a stack and every service that has its stack label, even services that were created
+ * separately. The stack's networks, secrets and configs are removed later, once they are unused
+ * (core/orchestrator/stack-reaper.ts).
  */
 function removal(view: ClusterView, stack: Stack): StoreAction[] {
   const services = view
@@ -573,7 +587,7 @@ function filesOf(files: StackRevision["files"]): StackDetails["Files"] {
   return files.map(({ name, text }) => ({ Name: name, Text: text }));
 }
 
-/** The response to a plan or a deployment, listing the changes. */
+/** The response to a deployment or to its preview. It lists the changes. */
 export type PlanResponse = {
   Revision: number;
   IsChange: boolean;

@@ -67,7 +67,10 @@ export const TASK_ROUTES = [
   }),
 ];
 
-/** @throws {ClusterError} not-found if a filter names an unknown service or node. */
+/**
+ * Returns the tasks that match the filters.
+ * @throws {ClusterError} not-found if a filter names an unknown service or node.
+ */
 function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
   const serviceIds = filters.get("service")?.map((ref) => findScopedService(view, ref).id);
   const nodeIds = filters.get("node")?.map((ref) => findNode(view, ref).id);

@@ -125,7 +125,10 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
   throw new ClusterError("not-implemented", "This node's shoal binary cannot be upgraded remotely");
 }
 
-/** A ready manager forwards these requests to their node in the proxy (../remote), so they never arrive here. */
+/**
+ * Handles an upgrade request for a node that the API proxy (../remote) did not forward. This happens only if this node
+ * is not a manager, or is not ready yet.
+ */
 async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
   await ports.read((view) => view.index);
   throw new ClusterError("unavailable", "This manager is not ready yet: try again");

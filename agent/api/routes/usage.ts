@@ -101,7 +101,10 @@ async function visibleTasks(
   );
 }
 
-/** Keeps only the tasks of one service in each node's usage. @throws {ClusterError} as findScopedService */
+/**
+ * Keeps only the tasks of one service in each node's usage.
+ * @throws {ClusterError} not-found, or invalid-argument if the service reference is ambiguous.
+ */
 function onlyService(
   ports: ApiContext["ports"],
   nodes: readonly NodeUsage[],

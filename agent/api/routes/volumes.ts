@@ -1,6 +1,6 @@
 /**
- * Rejects requests for cluster volumes (CSI), for which the engine would report "This node is not a swarm manager". All
- * other volume requests go to the engine.
+ * Rejects requests to create cluster volumes (CSI) with a clear error. The engine would misleadingly report "This node
+ * is not a swarm manager". All other volume requests go to the engine.
  */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
@@ -10,7 +10,7 @@ import { versionPrefix } from "../request/paths.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { route } from "./route.ts";
 
-/** A volume plugin may have to provision storage before it responds. */
+/** The timeout is long because a volume plugin may have to provision storage before it responds. */
 const CREATE_TIMEOUT_MS = 600_000;
 const createSchema = z.object({ ClusterVolumeSpec: z.unknown().exactOptional() });
 
@@ -37,7 +37,10 @@ export const VOLUME_ROUTES = [
   }),
 ];
 
-/** Returns false for a malformed body, so that the engine reports the error. */
+/**
+ * Returns true if the request asks for a cluster volume. Returns false for a malformed body, so that the engine reports
+ * the error.
+ */
 function isClusterVolume(body: string): boolean {
   try {
     return parseBody(body, createSchema).ClusterVolumeSpec !== undefined;

@@ -1,6 +1,6 @@
 /**
- * The `shoal why` notes for tasks on unreachable nodes, whose last reported state may still be "running". The notes say
- * when the tasks will be rescheduled and what the user can do. Pure.
+ * Builds the explanations that `shoal why` prints for tasks on unreachable nodes, whose last reported state may still
+ * be "running". They say when the tasks will be rescheduled and what the user can do. No I/O.
  */
 import { MASS_DISCONNECT_MESSAGE } from "../../../core/dispatcher/absence.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -44,7 +44,8 @@ export function describeUnreachable({ status }: NodeObject): string {
 }
 
 /**
- * Returns one note per unreachable node that has some of the desired `tasks`, with the rescheduling rule that applies.
+ * Returns one message for each unreachable node that has any of these `tasks`. The message says whether and when the
+ * tasks will be rescheduled.
  */
 export function unreachableNodeNotes(
   view: ClusterView,

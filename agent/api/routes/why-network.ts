@@ -1,7 +1,8 @@
 /**
- * The `shoal why` notes about host processes that listen on a port which the service publishes. Only the nodes can see
- * such processes, so the notes come from a `shoal net doctor` check. The service takes over the port, and the process
- * no longer gets outside connections. Swarm does the same, and only logs "could not bind" on that node.
+ * Builds the warnings that `shoal why` prints when a process on a host listens on a port that the service publishes.
+ * The service takes over the port, and the process no longer gets outside connections. Swarm does the same, and only
+ * logs "could not bind" on that node. Only the nodes can see such processes, so the data comes from a `shoal net
+ * doctor` check.
  */
 import type { Service } from "../../../core/objects/service.ts";
 import type { NetReport } from "../../../net/rpc/methods.ts";
@@ -13,7 +14,7 @@ export function meshPortsOf(service: Service): number[] {
   );
 }
 
-/** Returns one note for each node and conflicting port. */
+/** Returns one warning for each node and published port on which a host process also listens. */
 export function listenerNotes(report: NetReport, ports: readonly number[]): string[] {
   const wanted = new Set(ports.map((port) => `${port}/tcp`));
   return report.nodes.flatMap(({ hostname, findings }) =>

@@ -1,7 +1,7 @@
 /**
  * Builds the report of GET /shoal/v1/why/{service or task}, which explains from the cluster state why tasks are not
  * running. Reasons for pending tasks come from the scheduler's filters (core/scheduler/why.ts), and reasons for failed
- * tasks from their last status. Pure.
+ * tasks from their last status. No I/O.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -62,7 +62,8 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
   const { task } = found;
   const service = found.service ?? (task && view.service(task.serviceId));
   const ofService = view.tasksByService(service?.id ?? task?.serviceId ?? "");
-  // For a single task, report on its whole slot: if the task is dead, its replacement is the one that matters.
+  // If the user asked about one task, include all tasks of the same slot. If that task has stopped, the user needs to
+  // know about its replacement.
   const tasks = task
     ? ofService.filter((one) => one.slot === task.slot && (task.slot > 0 || sameNode(one, task)))
     : ofService;
@@ -140,7 +141,7 @@ function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs
   const groups = new Map<string, Task[]>();
   for (const task of wanted) {
     if (taskStateAtLeast(task.status.state, "assigned")) continue;
-    // The scheduler treats tasks of one spec version alike, unless they are bound to different nodes.
+    // Group the tasks that the scheduler treats alike: those with the same spec version, target node, state and error.
     const key = [task.specVersion, task.nodeId ?? "", task.status.state, task.status.err ?? ""];
     const group = groups.get(key.join("/"));
     if (group) group.push(task);
@@ -255,7 +256,10 @@ function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
   return closed;
 }
 
-/** Returns notes about partitions of the networks that these tasks use. */
+/**
+ * Returns a warning for each network of these tasks that is partitioned, meaning that some of its nodes cannot reach
+ * each other.
+ */
 function partitionNotes(view: ClusterView, wanted: readonly Task[]): string[] {
   const networks = new Set(
     wanted.flatMap((task) => task.networks ?? []).map((one) => one.networkId),
@@ -265,7 +269,10 @@ function partitionNotes(view: ClusterView, wanted: readonly Task[]): string[] {
     .map(({ seen, fix }) => `${seen}: ${fix}`);
 }
 
-/** Returns the first slot of an ordered stateful service that is still waiting for lower slots to run. */
+/**
+ * For a stateful service whose replicas start in order, returns the first slot that is still waiting for lower-numbered
+ * slots to run.
+ */
 function nextWaitingSlot({ spec, slots }: Service, wanted: readonly Task[]): number | undefined {
   if (!isStateful(spec) || !isOrdered(spec.Labels)) return undefined;
   const replicas = replicasOf(spec) ?? 0;
