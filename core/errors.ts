@@ -26,7 +26,10 @@ export type ErrorCode =
  * Released versions do not send these; frozen.ts has the message fragments that identify their errors.
  */
 export type ErrorReason =
-  /** The managers are reachable and refuse this node: it was removed, is too old, or has another node's address. */
+  /**
+   * The managers are reachable but reject this node, because it was removed, runs too old a version, or uses another
+   * node's address.
+   */
   | "node-rejected"
   /** The peer sent nothing, not even keepalives, until the connection timed out. */
   | "keepalive-timeout";

@@ -10,15 +10,15 @@
 
 /** AES-GCM associated data. Decryption fails unless the context equals the one used for encryption. */
 export const SEAL_CONTEXTS = {
-  /** `pki/lock.json`, encrypted with the unlock key. */
+  /** The context for the file `pki/lock.json`, which is encrypted with the cluster's unlock key (autolock). */
   lockKeys: "lock keys",
 
-  // Private files, encrypted with the lock key.
+  // Contexts for a node's private key files, which are encrypted with the key stored in `pki/lock.json`.
   nodeKeyFile: "the node's key",
   dataKeysFile: "the keys of secrets",
   storageKeyFile: "the key of raft.db and state.db",
 
-  // Fields of replicated objects, encrypted with a data key.
+  // Contexts for sensitive fields of replicated objects, which are encrypted with a key shared by the managers.
   caKey: "the CA's key",
   unlockKey: "the unlock key",
   workerToken: "the workers' join token",
@@ -27,13 +27,13 @@ export const SEAL_CONTEXTS = {
   secret: (secretId: string) => `secret ${secretId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
 
-  // Records on a manager's disk, encrypted with its storage key.
+  // Contexts for records on a manager's disk, which are encrypted with that manager's own storage key.
   raftEntry: (index: number, term: number) => `entry ${index} of term ${term}`,
   snapshotChunk: (index: number, chunk: number) => `piece ${chunk} of snapshot ${index}`,
   stateRow: (table: string, id: string, version: number) => `${table} ${id} ${version}`,
   eventLog: "journal",
 
-  // Messages between hosts that bootstrap a cluster from a shared secret.
+  // Contexts for the messages between hosts that bootstrap a cluster from a shared secret.
   bootstrapRequest: "ask",
   bootstrapResponse: "answer",
 } as const;
@@ -62,7 +62,10 @@ export const FORMAT_MARKERS = {
   sealedFile: "shoal-sealed 1 ",
   sealedValue: "sealed:",
   sealedRow: "~",
-  /** Written into the resolv.conf of running containers, which outlive an upgrade. */
+  /**
+   * The comment that shoal writes into a container's resolv.conf. It must not change, because running containers
+   * outlive an upgrade.
+   */
   resolvConf: "# Set by shoal in place of 127.0.0.11, to resolve names of overlay networks.",
 } as const;
 
@@ -83,13 +86,16 @@ export const EVENT_TEXTS = {
   removed: "removed",
 } as const;
 
-/** Fragments of error messages that released agents and clients match, and that they send without a reason code. */
+/**
+ * Fragments of error messages that released agents and clients search for. Released versions send these errors without
+ * a reason code, so the text is the only way to recognize them.
+ */
 export const PEER_ERROR_TEXTS = {
   nodeRemoved: "is not part of this cluster any more",
   nodeRefusedPrefix: "Cannot take this node into the cluster",
   unknownRoute: "page not found",
   routeNotServed: "is not served to other nodes",
   nodeTooOld: "the shoal there is older",
-  /** Sent by leaders that predate node-to-node streams. */
+  /** Part of the error returned by a leader whose version does not support node-to-node streams. */
   streamsUnsupported: '"line-open" is no method',
 } as const;

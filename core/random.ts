@@ -8,7 +8,7 @@ export type Random = {
 
 /** Deterministic generator (xoshiro128**, Blackman and Vigna) for the simulator and tests. */
 export function seededRandom(seed: number): Random {
-  // splitmix32 spreads a small seed over the four words.
+  // Use splitmix32 to expand the seed into the generator's four 32-bit state words.
   let mix = seed >>> 0;
   const word = () => {
     mix = (mix + 0x9e3779b9) >>> 0;

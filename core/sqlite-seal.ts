@@ -18,7 +18,10 @@ const COUNTER_BYTES = 8;
 const HEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
-/** The size of the cache of derived keys. There is one salt for each earlier start whose data is still stored. */
+/**
+ * The maximum number of cached derived keys. Each process start uses a new salt, and so a new derived key, which is
+ * needed as long as data from that start is stored.
+ */
 const SALTS_MAX = 256;
 /** The prefix of encrypted text. Plaintext values are JSON, which never starts with it. */
 const TEXT_MARK = FORMAT_MARKERS.sealedRow;

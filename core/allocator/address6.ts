@@ -14,7 +14,7 @@ import { cidrs6Overlap, formatAddress6, parseAddress6, parseCidr6 } from "../sto
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** The prefix of the nodes' mesh addresses. No network may overlap it. */
+/** The IPv6 prefix reserved for the nodes' own addresses in the overlay mesh. No user network may overlap it. */
 export const MESH_POOL6 = "fd73:686f:616c::/48";
 /** The shortest prefix allowed for a user-specified subnet. The longest depends on the size of the IPv4 subnet. */
 const PREFIX_LENGTH_MIN = 48;
@@ -109,7 +109,10 @@ function usedSubnets6(view: ClusterView): { name: string; subnet: string }[] {
     .flatMap(({ spec, subnet6 }) => (subnet6 ? [{ name: spec.Name, subnet: subnet6 }] : []));
 }
 
-/** Returns the IPv6 addresses that tasks still hold on removed networks, whose bridges may still exist on nodes. */
+/**
+ * Returns the IPv6 addresses that tasks still hold on networks that were removed. New subnets must avoid these
+ * addresses, because a removed network's bridge may still exist on the task's node.
+ */
 function orphans6(view: ClusterView): string[] {
   return view
     .tasks()

@@ -7,7 +7,7 @@
  *    the outside. Any overlay network that is not internal provides such a connection.
  * 4. A task's addresses are released only when it is dead (`holdsAddresses`), because a down node may still run it.
  *
- * An allocation failure is reported in the task's `status.err` and retried in every round.
+ * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */
 import type { Network } from "../objects/network.ts";
 import type { Service, ServiceEndpoint } from "../objects/service.ts";
@@ -110,7 +110,9 @@ function allocateService(
   return endpoint;
 }
 
-/** Allocates the task's addresses. Returns an error message, or undefined on success. */
+/**
+ * Allocates the task's addresses and moves the task to `pending`. Returns an error message, or undefined on success.
+ */
 function allocateTask(
   draft: PlanDraft,
   task: Task,
@@ -170,7 +172,8 @@ function attachmentsOf(
     const network = view.network(Target) ?? view.networkByName(Target);
     if (network === undefined) return notFound(Target);
     if (attachments.some((other) => other.network === network)) continue;
-    // On overlay networks shoal's DNS server derives the slot aliases; on others the engine has to be given them.
+    // A stateful task also gets `<alias>-<slot>` for each alias. On overlay networks shoal's DNS server derives these
+    // names itself; on other networks they must be passed to the Docker Engine.
     const slotAliases = isOverlay(network)
       ? []
       : (Aliases ?? []).map((one) => `${one}-${task.slot}`);

@@ -14,7 +14,10 @@ import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { AddressPool } from "./ipam.ts";
 
-/** The reserved addresses that the current plan has not yet assigned, as `<network id>/<address>`. */
+/**
+ * The addresses that are reserved for a service or slot and have not been given to a task in this run of the allocator.
+ * Each entry is `<network id>/<address>`.
+ */
 export type ReservedAddresses = Set<string>;
 
 type Fixed = { network: Network; address: string };
@@ -67,7 +70,10 @@ export function reserveAddress(
   kept.add(`${pool.network.id}/${address}`);
 }
 
-/** Takes the spec's static addresses and returns them by network ID, or returns an error message if one is in use. */
+/**
+ * Removes the spec's static addresses from the reserved set `kept`, and returns them by network ID. Returns an error
+ * message instead if one of the addresses is in use.
+ */
 export function takeFixedAddresses(
   view: ClusterView,
   spec: TaskSpec,
@@ -105,7 +111,10 @@ function holderOf(view: ClusterView, network: Network, address: string): string 
   return "another";
 }
 
-/** Describes the service's slot that has reserved the address, if any, for error messages. */
+/**
+ * Returns a description of the service's slot that has reserved the address, for use in error messages. Returns
+ * undefined if no slot has reserved it.
+ */
 function slotWith({ spec, slots }: Service, network: Network, address: string): string | undefined {
   for (const [slot, { addresses }] of Object.entries(slots ?? {})) {
     if (addresses?.[network.id] !== address) continue;

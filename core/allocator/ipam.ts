@@ -26,7 +26,9 @@ import { compareTasks } from "../placement/slot.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** Source: Docker Engine, default address pool of a swarm. */
+/**
+ * The default pools from which overlay subnets are allocated. Source: Docker Engine, default address pool of a swarm.
+ */
 export const DEFAULT_ADDRESS_POOLS: readonly string[] = ["10.0.0.0/8"];
 export const DEFAULT_MESH_POOL = "10.255.0.0/16";
 /** The smallest subnet (/29) has space for a gateway, one VIP and four tasks. */
@@ -109,7 +111,10 @@ function subnetSourceOf(view: ClusterView): SubnetSource {
   };
 }
 
-/** Returns the addresses that tasks still hold on removed networks, whose bridges may still exist on nodes. */
+/**
+ * Returns the addresses that tasks still hold on networks that were removed. New subnets must avoid these addresses,
+ * because a removed network's bridge may still exist on the task's node.
+ */
 function orphanedAddresses(view: ClusterView): string[] {
   return view
     .tasks()
@@ -236,14 +241,14 @@ export function validatePools(
   }
 }
 
-/** Returns the mesh address of a cluster's first node. */
+/** Returns the first usable address of `meshPool`, which becomes the first node's own address in the overlay mesh. */
 export function firstMeshAddress(meshPool: string): string {
   return formatIpv4(mustParse(meshPool).first + 1);
 }
 
 // ---- addresses within a subnet ------------------------------------------------------------------
 
-/** The allocation state of one network during a planning round. */
+/** The used and free addresses of one network during one run of the allocator. */
 export type AddressPool = {
   network: Network;
   /** The inclusive range of usable addresses. */
@@ -284,7 +289,8 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       const value = address === undefined ? undefined : parseIpv4(address);
       if (pool === undefined || value === undefined) continue;
       if (holdsAddresses(task)) pool.used.add(value);
-      // Include dead tasks here, because they show which address was allocated last.
+      // Find the newest task on the network, even if that task is dead: round-robin allocation continues after its
+      // address.
       const before = newest.get(networkId);
       if (before === undefined || compareTasks(task, before) > 0) {
         newest.set(networkId, task);
@@ -372,7 +378,7 @@ export function takeGivenAddress(pool: AddressPool, address: string): string {
   return formatIpv4(value);
 }
 
-/** Releases an address that the plan took but will not use. */
+/** Returns an address to the pool after the allocator took it but could not use it. */
 export function releaseAddress(pool: AddressPool, address: string): void {
   const value = parseIpv4(address);
   assert(

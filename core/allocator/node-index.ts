@@ -1,8 +1,9 @@
 /**
- * Assigns each joining node an index and a mesh address.
+ * Assigns each joining node a unique index and its own address in the overlay network (the "mesh address").
  *
- * Packet marks can encode only the first 4,095 indexes (`isMarked` in core/objects/node.ts), so those are used first.
- * Version 0.1.0 ignores peers with higher indexes, so they are assigned only once no node runs that version.
+ * The index is encoded in netfilter packet marks, which have space for only the first 4,095 indexes (`isMarked` in
+ * core/objects/node.ts), so those indexes are used first. Version 0.1.0 ignores peers with higher indexes, so higher
+ * indexes are assigned only once no node runs that version.
  */
 import { ClusterError } from "../errors.ts";
 import {
@@ -17,13 +18,13 @@ import { formatIpv4, parseIpv4, parseIpv4Block } from "../ipv4.ts";
 import { UNMARKED_PEERS_LEVEL, clusterLevel, nodeLevel } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** The maximum number of outdated nodes named in an error message. */
+/** The maximum number of hostnames listed in an error message about nodes that need an upgrade. */
 const NAMES_MAX = 5;
 
-/** A node's unique identifiers in the mesh. */
+/** A node's unique index and its own address in the overlay network. */
 export type NodeMeshIdentity = { index: number; meshAddress: string };
 
-/** Chooses the index and mesh address for one new node. It throws like `chooseMeshIdentities`. */
+/** Chooses the index and mesh address for one new node. Throws the same errors as `chooseMeshIdentities`. */
 export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
   const [place] = chooseMeshIdentities(view, 1);
   assert(place, "chooseMeshIdentities returned no index and mesh address");
@@ -31,10 +32,11 @@ export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
 }
 
 /**
- * Chooses up to `count` free pairs of index and mesh address. Both are allocated round-robin after the newest node's,
- * so that a removed node's marks and routes are gone before its values are reused.
- * @throws {ClusterError} failed-precondition if the cluster is full, the mesh pool is exhausted, or older nodes would
- * ignore the new node.
+ * Chooses an unused index and mesh address for each of up to `count` new nodes. Both values are allocated round-robin,
+ * starting after those of the newest node, so that a removed node's packet marks and routes are gone before its values
+ * are reused.
+ * @throws {ClusterError} failed-precondition if the cluster is full, the mesh address pool is exhausted, or nodes
+ * running an older version would ignore the new node.
  */
 export function chooseMeshIdentities(view: ClusterView, count: number): NodeMeshIdentity[] {
   const pool = view.cluster()?.meshPool;
@@ -61,7 +63,7 @@ export function chooseMeshIdentities(view: ClusterView, count: number): NodeMesh
   });
 }
 
-/** Chooses free indexes, preferring those that fit in a packet mark. */
+/** Chooses unused node indexes, preferring indexes that are small enough to be encoded in a netfilter packet mark. */
 function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: number): number[] {
   const used = new Set(nodes.map((node) => node.index));
   const marked = nodes.filter(isMarked);
@@ -88,8 +90,9 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
 }
 
 /**
- * Returns the reason why indexes above MARKED_INDEX_MAX cannot be used yet, if any. The cluster's level matters too,
- * because it keeps older nodes, which would ignore such peers, from joining later.
+ * Returns the reason why node indexes above MARKED_INDEX_MAX cannot be assigned yet, or undefined if they can. Older
+ * versions ignore peers with such indexes. Therefore all nodes must be up to date, and the cluster's feature level must
+ * be high enough to keep older nodes from joining later.
  */
 function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
   const old = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));

@@ -77,7 +77,10 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
   return ports;
 }
 
-/** Finds the dynamic port that was allocated earlier for the same target, and removes it from `kept`. */
+/**
+ * Finds the dynamic published port that the service already had for the same target port, removes it from `kept` and
+ * returns it.
+ */
 function takeKept(kept: AllocatedPort[], port: AllocatedPort): number | undefined {
   const index = kept.findIndex(
     (other) =>

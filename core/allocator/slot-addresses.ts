@@ -57,7 +57,8 @@ export function takeSlotAddresses(
   if (before)
     return `waiting for task ${taskName(before)} to stop and release the slot's addresses`;
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
-    // An address that is not yet recorded in `service.slots` has not been reserved, but may still be free.
+    // An address derived from the slot's earlier tasks is not reserved until it is stored in `service.slots`. Reserve
+    // it now if it is still free.
     reserveAddress(pools.get(networkId), address, kept);
     if (kept.delete(`${networkId}/${address}`)) taken.set(networkId, address);
   }

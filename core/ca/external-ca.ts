@@ -1,12 +1,16 @@
 /**
- * Selects the external CAs that sign certificates (`docker swarm update --external-ca`). Each entry belongs to the root
- * certificate that it names, or by default to the current root. If the signing root has such entries, only they sign,
- * even if the cluster has the root's key. Source: SwarmKit ca/server.go (signNodeCert, filterExternalCAURLs).
+ * Selects the external CAs that sign certificates (`docker swarm update --external-ca`). Each configured CA belongs to
+ * the root certificate named in its entry, or by default to the cluster's current root. If the root in use has external
+ * CAs, only those CAs sign, even if the cluster has the root's private key. Source: SwarmKit ca/server.go
+ * (signNodeCert, filterExternalCAURLs).
  */
 import type { Cluster, ExternalCa } from "../objects/cluster.ts";
 import { signingCa } from "./root-rotation.ts";
 
-/** Returns the entries that sign with `rootPem`. Entries without a root belong to `currentRootPem`. */
+/**
+ * Returns the external CAs that sign with the root certificate `rootPem`. A CA configured without a root certificate
+ * belongs to `currentRootPem`.
+ */
 export function externalCasOf(
   entries: readonly ExternalCa[] | undefined,
   rootPem: string,

@@ -1,17 +1,21 @@
 /**
- * Tracks each node's latest certificate. An expired certificate can still be renewed, with the node's current role. An
- * old disk image with a superseded certificate must not regain the node's identity that way, so the cluster records the
- * certificate that each node presents in its session.
+ * Tracks each node's latest certificate. A node may renew a certificate even after it has expired, and gets its current
+ * role in the new one. An old disk image with a superseded certificate must not be able to take over the node's
+ * identity that way. The cluster therefore records the certificate that each node presents when it connects to the
+ * leader.
  */
 import type { PresentedCertificate } from "../objects/node.ts";
 
 /**
- * How much earlier a newer certificate's validity may start. Managers' clocks differ, and CAs backdate by different
- * amounts: the cluster's CA by an hour, and cfssl by five minutes.
+ * The tolerance when certificates are ordered by their notBefore time: a newer certificate can have an earlier
+ * notBefore by up to this much. Managers' clocks differ, and CAs backdate by different amounts (the cluster's CA by an
+ * hour, cfssl by five minutes).
  */
 const SKEW_MS = 2 * 3_600_000;
 
-/** Reports whether a certificate presented in a session should replace the recorded one. */
+/**
+ * Reports whether the certificate that a node has just presented (`shown`) should replace the recorded one (`known`).
+ */
 export function isSuccessor(
   known: PresentedCertificate | undefined,
   shown: PresentedCertificate,

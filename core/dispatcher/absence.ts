@@ -1,13 +1,12 @@
 /**
- * Determines the status of a node that has no session.
+ * Determines the status of a node that has no session (open connection) with the leader.
  *
- * | Situation | State | Until |
- * |---|---|---|
- * | The agent announced a restart | `unknown` (still gets traffic) | `shoal.restart-hold`, 30 s by default | | The
- * agent announced an upgrade | `unknown` | `shoal.restart-hold`, 150 s by default, to allow for a rollback | | The host
- * announced a shutdown | `down` | it returns | | Heartbeats are missing | `down` | it returns | | The same, with the
- * label `shoal.down-after` | `disconnected` | that duration has passed | | The same, for most nodes at once (a "wave")
- * | `disconnected` | MASS_DISCONNECT_HOLD_MS has passed, or most nodes are back |
+ * - The agent announced a restart: the node is `unknown`, and still gets traffic, for `shoal.restart-hold` (30 s by
+ *   default, or 150 s for an upgrade, to allow for a rollback).
+ * - The host announced a shutdown, or heartbeats are missing: the node is `down` until it returns.
+ * - Heartbeats are missing and the node has the label `shoal.down-after`: it is `disconnected` for that duration.
+ * - Most nodes miss their heartbeats at once (a mass disconnect, or "wave"): they are `disconnected` until
+ *   MASS_DISCONNECT_HOLD_MS has passed or most of them are back.
  *
  * Most nodes rarely fail at once; a fault in the leader's own link, switch or host is more likely. Rescheduling all of
  * their tasks would only overload the few remaining nodes.
@@ -18,7 +17,10 @@ import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "../store/view.ts";
 
 export const MASS_DISCONNECT_HOLD_MS = 60_000;
-/** A mass disconnect needs at least this many nodes, because a single node can fail at any time. */
+/**
+ * The minimum number of nodes that must become unreachable together to count as a mass disconnect. Losing a single node
+ * is an ordinary failure.
+ */
 const MASS_DISCONNECT_NODES_MIN = 2;
 
 /** The status message of a node that has missed its heartbeats. Source: SwarmKit manager/dispatcher. */
@@ -27,7 +29,7 @@ export const RESTARTS_MESSAGE = STATUS_TEXTS.agentRestarting;
 export const MASS_DISCONNECT_MESSAGE = STATUS_TEXTS.massDisconnect;
 const HELD_MESSAGE = `node is unreachable; its tasks are not rescheduled until the time in label ${DOWN_AFTER_LABEL} has passed`;
 
-/** The reason that an agent gives in its shutdown notice. */
+/** The reason that a node's agent sends to the leader when the agent stops deliberately. */
 export type ShutdownReason = "restarts" | "upgrades" | "shuts-down";
 
 export type Absence = {
@@ -39,7 +41,10 @@ export type Absence = {
   isInWave(): boolean;
 };
 
-/** Returns the nodes affected by a mass disconnect, whose tasks are not rescheduled yet. */
+/**
+ * Returns the nodes that became unreachable together with most of the cluster, and whose tasks are therefore not
+ * rescheduled yet.
+ */
 export function massDisconnectedNodes(view: Pick<ClusterView, "nodes">): NodeObject[] {
   return view.nodes().filter(({ status }) => status.message === MASS_DISCONNECT_MESSAGE);
 }
@@ -49,7 +54,7 @@ export function statusOfAbsent(
   node: NodeObject,
   { silentMs, limitMs, farewell, isInWave }: Absence,
 ): Pick<NodeObject["status"], "state" | "message"> | undefined {
-  // The node may have announced its restart to an earlier leader.
+  // The stored status may show that the node announced its restart to an earlier leader.
   const isRestarting = node.status.state === "unknown" && node.status.message === RESTARTS_MESSAGE;
   if (farewell === "shuts-down") return { state: "down", message: "its host was shut down" };
   if (farewell === "restarts" || farewell === "upgrades" || isRestarting) {
@@ -65,10 +70,13 @@ export function statusOfAbsent(
 }
 
 /**
- * Returns a predicate that tells, from a node's last contact time, whether more than half of the nodes were lost at
- * about the same time (within `withinMs`). `silentSinceMs` has the last contact times of the unreachable nodes among
- * the `nodeCount` nodes that are not down. `lostSinceMs` has those of nodes already marked down, which count only if
- * they were lost at that time too.
+ * Detects a mass disconnect. The returned predicate takes a node's last contact time, and reports whether more than
+ * half of all nodes lost contact within `withinMs` of that time.
+ *
+ * - `nodeCount`: the number of nodes that are not marked down.
+ * - `silentSinceMs`: the last contact times of the unreachable nodes among them.
+ * - `lostSinceMs`: the last contact times of nodes already marked down. Such a node counts only if it lost contact at
+ *   about the same time.
  */
 export function detectMassDisconnect(options: {
   silentSinceMs: readonly number[];

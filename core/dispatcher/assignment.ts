@@ -1,7 +1,8 @@
 /**
- * The assignment messages, which tell a node everything it needs to know. The dispatcher sends a `complete` set and
- * then `incremental` differences, numbered by `generation`. A node that misses a generation reopens its session,
- * reports its position in the shared table, and receives the items it lacks.
+ * The assignment messages, in which the leader's dispatcher sends a node its tasks, secrets, settings and network
+ * state. The dispatcher sends a `complete` set and then `incremental` changes, numbered by `generation`. A node that
+ * misses a message reopens its session, reports which version of the cluster-wide network state it has, and receives
+ * the items that it lacks.
  */
 import type { NetworkId, NodeId, ServiceId, TaskId } from "../ids.ts";
 import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
@@ -10,7 +11,10 @@ import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { Task } from "../objects/task.ts";
 
-/** A node as the mesh sees it. Each node also receives its own entry. */
+/**
+ * The details of a node that other nodes need in order to send it overlay traffic. Each node also receives its own
+ * entry.
+ */
 export type Peer = {
   nodeId: NodeId;
   hostname: string;
@@ -18,16 +22,19 @@ export type Peer = {
   index: number;
   /** The underlay IPv4 address for VXLAN traffic. */
   dataPathAddr: string;
-  /** The node's address in the mesh, without a prefix length. */
+  /** The node's own IP address in the overlay mesh, without a prefix length. */
   meshAddress: string;
   /** The node's reported IPv4 addresses other than `dataPathAddr`, and its IPv6 addresses. */
   addresses4?: string[];
   addresses6?: string[];
-  /** The NAT that the node is behind. It is empty if there is none, and absent if unknown. */
+  /**
+   * The public address of the NAT that the node is behind. It is empty if there is no NAT, and absent if that is
+   * unknown.
+   */
   behind?: string;
-  /** Absent while there is no encrypted network. */
+  /** The node's key state for encrypted overlay networks. Absent while the cluster has no encrypted network. */
   encryption?: NodeEncryption;
-  /** The node's site (SITE_LABEL): a location whose nodes share a WAN link. */
+  /** The value of the node's `shoal.site` label, which names a location whose nodes share a WAN link. */
   site?: string;
 };
 
@@ -36,50 +43,62 @@ export type ServiceEntry = {
   serviceId: ServiceId;
   name: string;
   mode: "vip" | "dnsrr";
-  /** `address6` is set if the network has IPv6. */
+  /** The service's virtual IP on each network. `address6` is set if the network has IPv6. */
   virtualIps: { networkId: NetworkId; address: string; address6?: string }[];
-  /** Ingress-mode ports only. */
+  /** The service's published ports in ingress mode. Host-mode ports are not included. */
   ports: {
     protocol: "tcp" | "udp" | "sctp";
     targetPort: number;
     publishedPort: number;
-    /** The publish policy. The default is `preserve`. */
+    /**
+     * Which nodes accept connections on this port, and whether tasks see the client's address. The default is
+     * `preserve`.
+     */
     publish?: PublishPolicy;
   }[];
-  /** Set if new connections are not simply spread evenly over all ready tasks. */
+  /** The service's load-balancing options. Absent if new connections are spread evenly over all ready tasks. */
   balancing?: Balancing;
   /** Network aliases of the service, by network. */
   aliases: { networkId: NetworkId; names: string[] }[];
-  /** The service's stack. Its tasks resolve names within the stack first. */
+  /** The name of the service's stack. DNS lookups from the service's tasks try names within this stack first. */
   stack?: string;
-  /** `<name>-<slot>` resolves, for the service's name and for each alias. */
+  /** True for a stateful service. DNS then also resolves `<name>-<slot>`, for the service's name and for each alias. */
   isStateful?: true;
 };
 
 /**
- * A task's addresses on overlay networks. The entry is sent from ASSIGNED onwards, so that routes exist before the
- * first packet, and is removed when the addresses are released.
+ * A task's addresses on overlay networks. Nodes receive the entry as soon as the task is assigned, so that routes exist
+ * before the task sends its first packet. The entry is removed when the addresses are released.
  */
 export type EndpointEntry = {
   taskId: TaskId;
-  /** Empty for a standalone container. */
+  /** The ID of the task's service, or an empty string for a standalone container. */
   serviceId: ServiceId;
-  /** `<service>.<slot>.<task id>`: also the container's name. */
+  /** The name of the task and its container: `<service>.<slot>.<task id>`. */
   name: string;
   nodeId: NodeId;
-  /** `address6` is set if the network has IPv6. */
+  /** The task's address on each overlay network. `address6` is set if the network has IPv6. */
   addresses: { networkId: NetworkId; address: string; address6?: string }[];
-  /** For standalone containers on a local-scope network: that network, which must be kept on the node. */
+  /**
+   * Set if this entry stands for standalone containers on a node-local network (such as macvlan): the ID of that
+   * network, which the node must not remove.
+   */
   localNetworkId?: NetworkId;
   /** Additional DNS names: a standalone container's aliases, or a stateful task's slot name. */
   aliases?: string[];
-  /** The container's short ID and hostname. They resolve while the endpoint is ready or awaits its ports. */
+  /** The container's short ID and hostname. DNS resolves them while `isReady` or `isAwaitingPorts` is true. */
   hostnames?: string[];
   /** True while the task is running (and so healthy) and not being stopped. It then gets traffic and DNS records. */
   isReady: boolean;
-  /** Not ready only because it does not listen yet: DNS lists it, load balancers do not. */
+  /**
+   * True if the task is not ready only because it is not listening on its ports yet. DNS already lists such a task, but
+   * load balancers send it no traffic.
+   */
   isAwaitingPorts?: true;
-  /** The task is stopping, or is waiting to start, so its slot's DNS names do not resolve to it. */
+  /**
+   * True if the task is stopping or is waiting to start. The DNS names of its slot (`<service>-<slot>`) then do not
+   * resolve to this task.
+   */
   isOutOfSlot?: true;
 };
 
@@ -102,17 +121,21 @@ export type NodeSettings = {
   hostname: string;
 };
 
-/** The assignment key of the overlay encryption keys. They are listed oldest first, and decrypted only for sending. */
+/**
+ * The key of the assignment item that carries the encryption keys for overlay networks. The keys are listed oldest
+ * first. They are stored encrypted, and the leader decrypts them only when it sends the item.
+ */
 export const MESH_KEYS_KEY = "mesh-keys/cluster";
 export type MeshKeys = { keys: { id: string; secret: string }[] };
 
 /** A task as it is sent to its node. */
 export type AssignedTask = Task & {
-  /** The task will be removed once its traffic has drained, so its node must not restart it. */
+  /** True if the task will be removed once its traffic has drained. Its node must then not restart it. */
   isLeaving?: true;
   /**
-   * Sent with the request to stop a withdrawn task: the longest wait for its open connections. Older nodes ignore it,
-   * and older leaders do not send it.
+   * How long the node may wait for the task's open connections to close before stopping it. It is sent together with
+   * the stop request, after the task was removed from the load balancers. Older nodes ignore it, and older leaders do
+   * not send it.
    */
   connectionDrainMs?: number;
 };
@@ -129,7 +152,7 @@ export type AssignmentBodies = {
   "mesh-keys": MeshKeys;
 };
 export type AssignmentKind = keyof AssignmentBodies;
-/** `key` is `<kind>/<id>` and unique in a node's set. */
+/** One item of a node's assignments. `key` has the form `<kind>/<id>` and is unique among the node's items. */
 export type AssignmentItem = {
   [K in AssignmentKind]: { key: string; kind: K; body: AssignmentBodies[K] };
 }[AssignmentKind];
@@ -139,11 +162,14 @@ export type AssignmentsMessage = {
   /** The message's sequence number within the session, starting at 1. */
   generation: number;
   put: AssignmentItem[];
-  /** The keys of the removed items. It is always empty for `complete`. */
+  /** The keys of the removed items. The list is always empty in a `complete` message. */
   removed: string[];
-  /** The node must send `assignments-applied` once it has applied this message. */
+  /** True if the node must reply with `assignments-applied` once it has applied this message. */
   isAckWanted?: true;
-  /** The message contains only the node's own items. Shared items are sent separately, as `SharedUpdate`s. */
+  /**
+   * True if the message contains only items specific to this node. The items common to all nodes (peers, networks,
+   * services, endpoints) are then sent separately, as `SharedUpdate` messages.
+   */
   isOwn?: true;
   /** The keys of secrets and configs that the node already has, and that a complete set therefore omits from `put`. */
   kept?: string[];
@@ -151,23 +177,33 @@ export type AssignmentsMessage = {
 
 /** The assignments that a node has cached from its previous session. It reports them when it opens the next one. */
 export type CachedAssignments = {
-  /** The node's position in the shared table (`Mark` in recent.ts). */
+  /**
+   * The version of the cluster-wide items (peers, networks, services, endpoints) that the node last received. It is a
+   * Raft log position; see `Mark` in recent.ts.
+   */
   mark: string;
-  /** The cached secrets and configs, named by `payloadName`. */
+  /** The secrets and configs that the node has cached, each as `<key>@<version>` (see `payloadName`). */
   payloads: string[];
 };
 
-/** Returns a versioned name for a secret or config. Other items are too small to be worth caching, and have none. */
+/**
+ * Returns `<key>@<version>` for a secret or config, which identifies it in a node's cache. Returns undefined for other
+ * kinds of item, which are too small to be worth caching.
+ */
 export function payloadName({ key, kind, body }: AssignmentItem): string | undefined {
   return kind === "secret" || kind === "config" ? `${key}@${body.version}` : undefined;
 }
 
 /**
- * An update of the shared table, encoded once for all nodes. Each update counts as a generation of the session. A
- * session starts with the updates that bring the node to the leader's mark, followed by the node's own complete set.
+ * An update of the items common to all nodes (peers, networks, services, endpoints). It is encoded once and sent to
+ * every node, and increments the session's message counter (`generation`). A new session first receives the updates
+ * that bring these items up to date, and then the complete set of its node-specific items.
  */
 export type SharedUpdate = {
-  /** The mark (see recent.ts) to which the update applies. If it is absent, the update contains the whole table. */
+  /**
+   * The version (a Raft log position, see recent.ts) that the node must have to apply this update. If it is absent, the
+   * update contains all common items.
+   */
   from?: string;
   to: string;
   put: AssignmentItem[];

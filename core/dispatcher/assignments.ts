@@ -69,9 +69,9 @@ export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem
 }
 
 /**
- * Returns a node's own items: its settings, its tasks, and the secrets and configs that its live tasks use. A task that
- * is still draining (`isHeld`, see withdrawal.ts) is sent with the desired state `running`. Pass `managers` to avoid
- * recomputing the list for every node.
+ * Returns the items specific to one node: its settings, its tasks, and the secrets and configs that its live tasks use.
+ * `isHeld` reports whether a stopping task is still draining its traffic (withdrawal.ts); such a task is sent with the
+ * desired state `running`. Pass `managers` to avoid recomputing the list of managers for every node.
  */
 export function ownAssignments(
   view: ClusterView,
@@ -103,8 +103,9 @@ export function ownAssignments(
 }
 
 /**
- * Presents a draining task as still running. Only a task that is being removed is marked `isLeaving`: a task that is
- * being replaced may be the only one that can run if the managers become unreachable.
+ * Returns a copy of a draining task with the desired state `running`, so that its node does not stop it yet.
+ * `isLeaving`, which forbids a local restart, is set only if the task is being removed. A task that is being replaced
+ * must stay restartable, because its replacement cannot start if the managers become unreachable.
  */
 function heldTask(task: Task): AssignedTask {
   const isForGood = task.desiredState === "remove";
@@ -117,8 +118,9 @@ function withConnectionDrain(view: ClusterView, task: Task): AssignedTask {
 }
 
 /**
- * Reports whether the task belongs in its node's assignments. It does from ASSIGNED onwards, and stays as history
- * (keeping its container) until it is deleted. A task with the desired state `remove` is dropped once it is dead.
+ * Reports whether the task must be sent to its node. A task is sent from the state `assigned` onwards, and remains
+ * listed after it has stopped, so that the node keeps its container until the task is deleted. A task with the desired
+ * state `remove` is no longer sent once it is dead.
  */
 function isAssigned(task: Task): boolean {
   if (!taskStateAtLeast(task.status.state, "assigned")) return false;
@@ -159,7 +161,10 @@ export function settingsItem(
   };
 }
 
-/** Returns the keys of the shared items that a change to this object may affect. */
+/**
+ * Returns the keys of the assignment items common to all nodes (peers, networks, services, endpoints) that a change to
+ * this object may affect.
+ */
 export function sharedKeysOf(
   view: ClusterView,
   change: { table: TableName; id: string },
@@ -188,7 +193,10 @@ export function sharedKeysOf(
   }
 }
 
-/** Computes the current value of a shared key, or returns undefined if the item no longer exists. */
+/**
+ * Computes the current value of the peer, network, service or endpoint item with this key. Returns undefined if the
+ * item no longer exists.
+ */
 export function sharedItem(view: ClusterView, key: string): AssignmentItem | undefined {
   const slash = key.indexOf("/");
   const id = key.slice(slash + 1);
@@ -224,7 +232,8 @@ function meshKeysItem(view: ClusterView): AssignmentItem | undefined {
 }
 
 function peerItem(node: NodeObject): AssignmentItem | undefined {
-  // A node's address is unverified until its first session opens (`findAddressConflict` in sessions.ts).
+  // Do not announce a node before its first session: only then is its address checked for conflicts
+  // (`findAddressConflict` in sessions.ts).
   if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
   const { addresses4 = [], addresses6 = [] } = node.description;
   const others4 = addresses4.filter((address) => address !== node.dataPathAddr);
@@ -302,11 +311,13 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
   if (addresses.length === 0) return undefined;
   const isWanted = task.desiredState === "running" || task.desiredState === "complete";
   const node = view.node(task.nodeId);
-  // A stopping task loses the slot name. On a down node, it would otherwise keep resolving alongside its successor.
+  // A stopping task loses its DNS name `<service>-<slot>`. Otherwise, if its node is down, the name would resolve to
+  // both this task and its replacement.
   const slotName = isWanted ? slotNameOf(task) : undefined;
   const isAwaitingPorts = state === "starting" && task.status.isAwaitingPorts === true;
   const mayAnswer = isWanted && mayServe(node);
-  // Not sent earlier, since every change of an endpoint is a message to every node.
+  // Include the hostnames only once the container runs. Adding them earlier would change the endpoint once more, and
+  // every change is sent to every node.
   const hostnames = isWanted && (state === "running" || isAwaitingPorts) ? hostnamesOf(task) : [];
   return {
     key: `endpoint/${task.id}`,
@@ -355,9 +366,10 @@ function attachmentItem(attachment: Attachment): AssignmentItem {
 }
 
 /**
- * Reports whether a node that has `a` can do without `b`. For tasks, only the fields that managers set are compared.
- * The status, version and timestamps change with each of the node's own reports, and would be echoed back to it. The
- * status in an assignment can therefore be stale until the next complete set.
+ * Reports whether a node that already has item `a` does not need to be sent item `b`. For tasks, only the fields that
+ * managers set are compared. The status, version and timestamps change with each report from the node, and would
+ * otherwise be echoed back to it. The task status that a node receives can therefore be stale until its next complete
+ * set of assignments.
  */
 export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
   if (a === b) return true;

@@ -1,14 +1,16 @@
 /**
- * Tracks what each session has been sent, and computes the messages that bring it up to date.
+ * Tracks which assignments each node's session has been sent, and computes the messages that bring it up to date.
  *
- * 1. The shared table advances in steps (shared-table.ts). A step contains only changed items, and is encoded once for
- *    all sessions. A pause after each step batches further changes, and leaves CPU time for heartbeats and planning.
- * 2. A node's own items are recomputed only if a change affects the node, and are sent without a pause.
+ * 1. The items common to all nodes (the "shared table", shared-table.ts) are sent in incremental updates called steps.
+ *    A step contains only changed items, and is encoded once for all sessions. A pause after each step batches further
+ *    changes, and leaves CPU time for heartbeats and scheduling.
+ * 2. The items specific to a node are recomputed only if a change affects that node, and are sent without a pause.
  * 3. After a step, every open session has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`,
- *    with draining tasks still shown as running (withdrawal.ts). Generations have no gaps.
- * 4. A 0.1.0 node receives shared and own items in one message, and the whole set with each new session.
+ *    with draining tasks still shown as running (withdrawal.ts). Message numbers (generations) have no gaps.
+ * 4. A 0.1.0 node receives common and node-specific items in one message, and the whole set with each new session.
  *
- * This state exists only in the leader's memory. A new leader learns each node's position when its session opens.
+ * This state exists only in the leader's memory. A node tells a new leader which version of the shared table it has
+ * when it opens its session.
  */
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
@@ -43,18 +45,23 @@ import {
 } from "./withdrawal.ts";
 
 /**
- * The pause after a step, per session and per item sent to it. It is several times the cost of sending, because the
- * main thread must also serve joins, heartbeats and the API. With ten hosts it is 3 ms.
+ * After broadcasting an update to all nodes, the dispatcher pauses for SESSION_PAUSE_MS per session plus ITEM_PAUSE_MS
+ * per item and session. That is several times the cost of sending, because the main thread must also serve joins,
+ * heartbeats and the API. With ten hosts the pause is 3 ms.
  */
 const SESSION_PAUSE_MS = 0.3;
 const ITEM_PAUSE_MS = 0.0005;
-/** The pause is normally capped at this value. Very large clusters may pause longer, up to STEP_PAUSE_MS_MAX. */
+/**
+ * The usual upper limit of the pause between two broadcasts to all nodes. Very large clusters may pause longer, up to
+ * STEP_PAUSE_MS_MAX.
+ */
 const STEP_PAUSE_MS_USUAL = 1_000;
 const SESSION_PAUSE_MS_MAX = 0.4;
 const STEP_PAUSE_MS_MAX = 2_000;
 /**
- * The longer pause used while the only changes are new peers, which receive no traffic yet. Any other change sends them
- * earlier. When a thousand hosts join, this takes about ten steps instead of a hundred.
+ * The longer pause per session between two broadcasts, used while the only unsent changes are newly joined nodes, which
+ * receive no traffic yet. Any other change triggers the broadcast earlier. When a thousand hosts join, this results in
+ * about ten broadcasts instead of a hundred.
  */
 const SESSION_PAUSE_MS_PEERS = 2;
 const STEP_PAUSE_MS_MAX_PEERS = 2_000;
@@ -65,7 +72,10 @@ type Receiver = {
    * The node's cached assignments when the session began. It is undefined for 0.1.0 nodes, which do not report them.
    */
   held: CachedAssignments | undefined;
-  /** The node's own items as last sent, or undefined until the complete set has been sent. */
+  /**
+   * The node-specific items (tasks, secrets, configs, settings) as last sent, by key. Undefined until the session has
+   * been sent its first complete set.
+   */
   own: Map<string, AssignmentItem> | undefined;
   generation: number;
 };
@@ -75,18 +85,27 @@ export type Dispatch = {
   recent: RecentChanges;
   receivers: Map<string, Receiver>;
   withdrawals: Withdrawals;
-  /** The tasks whose endpoints the next step marks as not ready. */
+  /**
+   * The stopping tasks that the next broadcast to all nodes will mark as not ready, which removes them from the load
+   * balancers.
+   */
   leaving: TaskId[];
-  /** The earliest time for the next step. `nextPeersMs` applies instead if the only changes are new peers. */
+  /**
+   * The earliest time for the next broadcast to all nodes. `nextPeersMs` applies instead if the only unsent changes are
+   * newly joined nodes.
+   */
   nextStepMs: number;
   nextPeersMs: number;
   managers: NodeSettings["managers"];
 };
 export type DispatchRound = {
-  /** Updates of the shared table, in order. They must be sent before `messages`. */
+  /**
+   * Updates of the items common to all nodes, each with the sessions that must receive them. They must be sent in
+   * order, and before `messages`.
+   */
   updates: { sessionIds: string[]; steps: readonly SharedUpdate[] }[];
   messages: { sessionId: string; message: AssignmentsMessage }[];
-  /** When the next round is due, even if nothing changes. */
+  /** When `dispatchRound` must be called again, even if nothing changes. */
   wakeAtMs: number | undefined;
 };
 
@@ -106,7 +125,7 @@ export function createDispatch(view: ClusterView, recent: RecentChanges, nowMs: 
   };
 }
 
-/** Registers a session, which receives its complete set in the next round. */
+/** Registers a node's session. The next call of `dispatchRound` produces the complete set of assignments for it. */
 export function addReceiver(
   dispatch: Dispatch,
   sessionId: string,
@@ -120,7 +139,10 @@ export function dropReceiver(dispatch: Dispatch, sessionId: string): void {
   acknowledge(dispatch, { sessionId, generation: Number.POSITIVE_INFINITY });
 }
 
-/** Records that the session's node has applied this generation. Returns true if a new round is due as a result. */
+/**
+ * Records that the session's node has applied all assignment messages up to `generation`. Returns true if a draining
+ * task was waiting only for this acknowledgement, in which case `dispatchRound` must run again.
+ */
 export function acknowledge(
   dispatch: Dispatch,
   session: { sessionId: string; generation: number },
@@ -128,7 +150,10 @@ export function acknowledge(
   return acknowledgeWithdrawals(dispatch.withdrawals, session);
 }
 
-/** Computes one round of messages. `changes` must contain all changes since the previous round, in any order. */
+/**
+ * Computes the assignment messages to send to the nodes now. `changes` must contain all store changes since the
+ * previous call, in any order.
+ */
 export function dispatchRound(
   dispatch: Dispatch,
   view: ClusterView,
@@ -151,7 +176,8 @@ export function dispatchRound(
   for (const [sessionId, receiver] of dispatch.receivers) {
     const { nodeId, held } = receiver;
     const isTouched = touched === "all" || touched.has(nodeId);
-    // Skip unaffected sessions early: there can be thousands, and a round follows every change.
+    // Skip sessions with nothing to send as early as possible: there can be thousands, and this loop runs after every
+    // change.
     if (!step && !isTouched && receiver.own) continue;
     if (!isServed(view, receiver)) continue;
     if (!receiver.own) {
@@ -173,7 +199,8 @@ export function dispatchRound(
     const put = isTold ? [...step.put, ...own.put] : own.put;
     const removed = isTold ? [...step.removed, ...own.removed] : own.removed;
     if (put.length === 0 && removed.length === 0) continue;
-    // takeStep has already counted the generation of a message that includes the step.
+    // If this message includes the update common to all nodes (`isTold`), takeStep has already incremented the
+    // generation.
     if (!isTold) receiver.generation += 1;
     const { generation } = receiver;
     const ack = isTold && step.isAckWanted ? { isAckWanted: true as const } : {};
@@ -187,12 +214,17 @@ export function dispatchRound(
   return { updates: updates.list, messages, wakeAtMs: earliest(stepAtMs, wakeAtMs) };
 }
 
-/** Returns the complete set for a 0.1.0 node, which does not support the shared table. */
+/**
+ * Returns the common and the node-specific items as one list, for a 0.1.0 node, which cannot receive them separately.
+ */
 function wholeSet(table: SharedTable, own: ReadonlyMap<string, AssignmentItem>) {
   return { put: [...table.items.values(), ...own.values()] };
 }
 
-/** Returns a node's own complete set, omitting the secrets and configs that it has cached from its last session. */
+/**
+ * Returns the complete set of node-specific items, omitting the secrets and configs that the node has cached from its
+ * last session.
+ */
 function ownSet(
   own: ReadonlyMap<string, AssignmentItem>,
   held: CachedAssignments,
@@ -217,7 +249,10 @@ function earliest(one: number | undefined, other: number | undefined): number | 
   return Math.min(one, other);
 }
 
-/** Groups sessions that receive the same steps. Within a round, the first step determines the rest. */
+/**
+ * Creates a collector that groups sessions by the list of updates that they must receive. Within one dispatch, lists
+ * that start with the same update are identical, so the first update serves as the group's key.
+ */
 function createUpdates() {
   const list: DispatchRound["updates"] = [];
   const byFirst = new Map<SharedUpdate, string[]>();
@@ -238,7 +273,10 @@ function createUpdates() {
   };
 }
 
-/** Skips removed nodes, whose sessions are about to close. An empty set would make them stop their containers. */
+/**
+ * Reports whether the session's node still exists. A removed node, whose session is about to close, must be sent
+ * nothing: an empty set of assignments would make it stop its containers.
+ */
 function isServed(view: ClusterView, { nodeId }: Receiver): boolean {
   return view.node(nodeId) !== undefined;
 }
@@ -248,7 +286,10 @@ function stepDueMs({ table, nextStepMs, nextPeersMs }: Dispatch): number {
   return nextPeersMs;
 }
 
-/** Advances the shared table. The step counts as a generation for each session that has its complete set. */
+/**
+ * Computes the next update of the items common to all nodes, or returns undefined if none changed. The update
+ * increments the message counter (`generation`) of every session that has already received its complete set.
+ */
 function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedUpdate | undefined {
   const { table, withdrawals } = dispatch;
   const leaving = dispatch.leaving.splice(0);
@@ -256,7 +297,7 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
   const generations = new Map<string, number>();
   if (step) {
     for (const [sessionId, receiver] of dispatch.receivers) {
-      // A session still waiting for its complete set gets the new state with that set.
+      // Skip a session that has not received its complete set of assignments yet. That set will include this update.
       if (!receiver.own || !isServed(view, receiver)) continue;
       receiver.generation += 1;
       generations.set(sessionId, receiver.generation);
@@ -274,9 +315,9 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
 }
 
 /**
- * Starts withdrawals for stopping tasks whose endpoints were last sent as ready; the next step marks them as not ready.
- * The endpoints of an unreachable node are already not ready, so no acknowledgements are needed. They still get the
- * drain time, in case the node returns at that moment.
+ * Starts draining the stopping tasks that nodes last received as ready. The next broadcast marks them as not ready,
+ * which removes them from the load balancers. Tasks on an unreachable node are already marked not ready, so they need
+ * no acknowledgements from other nodes. They still wait for the drain time, in case their node returns at that moment.
  */
 function beginWithdrawals(
   dispatch: Dispatch,
@@ -307,7 +348,7 @@ function refreshOwn(
   return diff;
 }
 
-/** Returns the nodes whose own items the changes may affect. */
+/** Returns the nodes whose tasks, secrets, configs or settings the changes may affect. */
 function touchedNodes(
   dispatch: Dispatch,
   view: ClusterView,

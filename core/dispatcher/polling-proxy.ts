@@ -7,8 +7,9 @@
 import type { Labels } from "../objects/object-meta.ts";
 
 /**
- * Traefik polls every 15 s. The remainder covers its reload, which it throttles by 2 s and which generates an RSA key
- * for the default certificate: that takes several seconds on a busy host.
+ * The drain time for a task behind a polling proxy. Traefik polls every 15 s. The other 10 s cover its configuration
+ * reload, which it delays by 2 s and which generates an RSA key for the default certificate (several seconds on a busy
+ * host).
  */
 export const PROXY_DRAIN_MS = 25_000;
 
@@ -28,7 +29,7 @@ export function isBehindPollingProxy(labels: Labels | undefined): boolean {
   for (const [name, value] of Object.entries(labels ?? {})) {
     const key = name.toLowerCase();
     if (!key.startsWith("traefik.")) continue;
-    // Go's strconv.ParseBool.
+    // Accept the same spellings of booleans as Go's strconv.ParseBool.
     if (key === "traefik.enable" && /^(?:0|f|false)$/i.test(value)) return false;
     if (VIP_LABELS.includes(key) && /^(?:1|t|true)$/i.test(value)) return false;
     isLabelled = true;

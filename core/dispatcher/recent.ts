@@ -1,39 +1,46 @@
 /**
- * Tracks recently changed objects on every manager. A reconnecting node reports its last position (a "mark"), so that
- * any leader can send only the changes since then.
+ * Tracks recently changed objects on every manager. A reconnecting node reports the Raft log position (a "mark") of the
+ * assignments that it last received, so that any leader can send only the changes since then.
  *
  * 1. A mark identifies a log entry by its index and proposal ID. Logs that have diverged, after --force-new-cluster or
- *    a restore, can share indexes but not proposal IDs, so their marks are not recognized.
- * 2. The history is bounded and kept in memory. A node with an older or unknown mark receives the whole table.
+ *    a restore, can share indexes but not proposal IDs, so a mark from a diverged log is not recognized.
+ * 2. The history is bounded and kept in memory. A node with an older or unknown mark receives all assignments again.
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Change, Outcome, TableName } from "../store/action.ts";
 
 /**
- * The numbers of objects and entries remembered. A large deployment changes tens of thousands of objects in seconds.
+ * The maximum numbers of changed objects and of log entries that the history remembers. A large deployment changes tens
+ * of thousands of objects in seconds.
  */
 const CHANGES_MAX = 100_000;
 const ENTRIES_MAX = 50_000;
 
-/** A log position, `<index>.<proposal id>`. It is empty until this manager has applied an entry itself. */
+/**
+ * A position in the Raft log, as `<index>.<proposal id>`, which identifies a version of the cluster state. It is empty
+ * until this manager has applied an entry itself.
+ */
 export type Mark = string;
 export type Touched = { table: TableName; id: string };
 
 export type RecentChanges = {
-  /** Records an applied batch. Batches must be passed in log order. */
+  /** Records the objects changed by a batch of applied log entries. Batches must be passed in log order. */
   take(batch: {
     outcomes: readonly { proposalId: string; outcome: Outcome }[];
     changes: readonly Change[];
   }): void;
   /** Forgets the history, after a snapshot has replaced the state. */
   clear(): void;
-  /** Returns the mark of the current state. */
+  /** Returns the log position of the most recently recorded entry. */
   mark(): Mark;
-  /** Returns the objects changed after the mark, without duplicates, or undefined if the mark is unknown or too old. */
+  /**
+   * Returns the objects changed after the log position `mark`, without duplicates. Returns undefined if that position
+   * is unknown or too old.
+   */
   since(mark: Mark): Touched[] | undefined;
 };
 
-/** Creates an empty history. Tests can lower the limits. */
+/** Creates an empty history of recent changes. Tests can pass lower limits. */
 export function createRecentChanges(
   changesMax = CHANGES_MAX,
   entriesMax = ENTRIES_MAX,
@@ -41,7 +48,7 @@ export function createRecentChanges(
   /** The changed objects by table and ID, in order of their latest change. */
   const changed = new Map<string, Touched & { index: RaftIndex }>();
   const proposals = new Map<RaftIndex, string>();
-  /** Changes up to this index may have been evicted. */
+  /** The highest log index whose changes may have been evicted from the history. */
   let forgottenIndex = 0;
   let newest: Mark = "";
   const bound = () => {

@@ -28,17 +28,26 @@ import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type ShutdownReason, detectMassDisconnect, statusOfAbsent } from "./absence.ts";
 
-/** The grace period for nodes that have not contacted this leader, in session timeouts. It is at least GRACE_MS_MIN. */
+/**
+ * How long a new leader waits for a node to connect, as a multiple of the heartbeat timeout. The wait is at least
+ * GRACE_MS_MIN.
+ */
 const GRACE_EXPIRIES = 3;
 const GRACE_MS_MIN = 8_000;
 /**
- * The election took at least this long. A manager that Raft cannot reach was already unreachable then, so this time
- * counts towards its timeout.
+ * The minimum duration of a leader election. A manager that Raft cannot reach was presumably unreachable during the
+ * election too, so this time counts towards its heartbeat timeout.
  */
 const ELECTION_MS_MIN = 1_000;
-/** Nodes that are lost within this many session timeouts of each other count as lost at the same time. */
+/**
+ * When detecting a mass disconnect, nodes count as lost at the same time if their last contacts lie within this many
+ * heartbeat timeouts of each other.
+ */
 const MASS_DISCONNECT_EXPIRIES = 1.5;
-/** How long a returning node may take to report its tasks, for which it has to query its Docker Engine. */
+/**
+ * How long a node that reconnects after being down may take to report the status of its tasks. It has to query its
+ * Docker Engine first.
+ */
 const TASK_REPORT_TIMEOUT_MS = 10_000;
 /** The heartbeat period if the cluster object does not set one. */
 const HEARTBEAT_PERIOD_MS_DEFAULT = 1_000;
@@ -49,12 +58,12 @@ export type SessionInfo = {
   description: NodeDescription;
   /** The connection's remote address, without the port. */
   addr: string;
-  /** If this is empty, the node's stored address is kept. */
+  /** The address for overlay traffic that the node reported. If it is empty, the node's stored address is kept. */
   dataPathAddr: string;
   /** The feature level of the node's binary (core/store/levels.ts). */
   level: number;
   certificate?: PresentedCertificate;
-  /** How far the node's clock is ahead of the cluster's time. */
+  /** How far the node's clock is ahead of the time on which the managers agree. */
   clockAheadMs?: number;
 };
 
@@ -62,20 +71,23 @@ type Presence = {
   session: SessionInfo | undefined;
   /** The time of the last contact or, if `hasMadeContact` is false, the start of the grace period. */
   sinceMs: number;
-  /** The session's heartbeat period at the last check. */
+  /** The heartbeat period that applied to this node when its session was last checked for expiry. */
   periodMs?: number;
   hasMadeContact: boolean;
-  /** The view has shown the node ready since its session was opened. */
+  /** True if the node's stored state has been `ready` at some point since this session was opened. */
   wasReady: boolean;
   /** The deadline for the node to report all of its tasks, or 0 once it has. */
   reportDeadlineMs: number;
-  /** When the node was last seen to be part of a mass disconnect. */
+  /** When this node was last found to be unreachable together with most other nodes (a mass disconnect). */
   waveAtMs?: number;
   /** The time of the last contact, recorded when this leader marks the node down for missed heartbeats. */
   lostSinceMs?: number;
-  /** The reason in the node's shutdown notice, if it sent one. */
+  /** The reason that the node's agent gave when it announced a deliberate stop, if it did. */
   farewell?: ShutdownReason;
-  /** The last node object found to match the session. It need not be compared again. */
+  /**
+   * The last stored node object that was found to agree with the session's data. Comparing is skipped while the stored
+   * object is still this one.
+   */
   settled?: NodeObject;
 };
 
@@ -84,7 +96,7 @@ export type Sessions = {
   nodeBySession: Map<string, NodeId>;
   /** The managers that Raft cannot reach, as last reported by the main thread. */
   silentMembers: ReadonlySet<NodeId>;
-  /** The cluster's heartbeat period at the last check. */
+  /** The cluster's heartbeat period when the sessions were last checked for expiry. */
   periodMs: number | undefined;
 };
 export type EndedSession = { sessionId: string; reason: string };
@@ -116,9 +128,10 @@ function expiryMsOf(view: ClusterView, node?: NodeObject): number {
 }
 
 /**
- * Returns an error message if another live node has the same data path address, in which case traffic would reach only
- * one of them. A node that already had this address keeps it. A known node whose address has changed, for example
- * because its site was renumbered, may take the address of a node that has no session, which has presumably moved too.
+ * Returns an error message if another live node has the same data path address as the connecting node, because traffic
+ * would then reach only one of them. There are two exceptions. A node that already had this address keeps it. A known
+ * node whose address has changed, for example because its network was renumbered, may take the stored address of a
+ * disconnected node, which has presumably been renumbered too.
  */
 export function findAddressConflict(
   sessions: Sessions,
@@ -128,7 +141,10 @@ export function findAddressConflict(
   const node = view.node(nodeId);
   const address = dataPathAddr || node?.dataPathAddr;
   if (!address || (node?.description && node.dataPathAddr === address)) return undefined;
-  /** Equal addresses behind different NATs do not conflict. */
+  /**
+   * Returns the public address of the node's NAT, if any. Two nodes behind different NATs may have the same private
+   * address.
+   */
   const placeOf = (of: NodeDescription | undefined) => of?.behind ?? "";
   const place = placeOf(description);
   const sessionOf = (other: NodeObject) => sessions.nodes.get(other.id)?.session;
@@ -162,12 +178,15 @@ export function openSession(
     reportDeadlineMs: nowMs + TASK_REPORT_TIMEOUT_MS,
   });
   sessions.nodeBySession.set(info.sessionId, info.nodeId);
-  // The same session ID means that the message was duplicated.
+  // An open request with the ID of the current session is a duplicate message, and replaces nothing.
   if (!older || older.sessionId === info.sessionId) return undefined;
   return { sessionId: older.sessionId, reason: "replaced by a newer session" };
 }
 
-/** Closes a session whose connection was lost. The node can reconnect until its timeout before it is marked down. */
+/**
+ * Closes a session whose connection was lost. The node is marked down only if it fails to reconnect before its
+ * heartbeat timeout.
+ */
 export function closeSession(sessions: Sessions, sessionId: string): void {
   const nodeId = sessions.nodeBySession.get(sessionId);
   if (nodeId === undefined) return;
@@ -234,7 +253,7 @@ export function expireSessions(
   const ended: EndedSession[] = [];
   const periodMs = heartbeatPeriodMs(view);
   if (sessions.periodMs !== undefined && sessions.periodMs !== periodMs) {
-    // Nodes have used the old period until now, so restart every node's timeout.
+    // The heartbeat period has changed. Nodes have used the old period until now, so restart every node's timeout.
     for (const presence of sessions.nodes.values()) presence.sinceMs = nowMs;
   }
   sessions.periodMs = periodMs;
@@ -317,13 +336,14 @@ export function planNodeStatus(
       if (!presence) continue;
       const { sinceMs, hasMadeContact, farewell } = presence;
       if (node.status.state === "down") {
-        // Nodes that were just marked down may be part of the same outage, since last heartbeats arrive at different
-        // times.
+        // Include nodes that this leader has just marked down. They may belong to the same mass disconnect and merely
+        // have timed out first.
         if (presence.lostSinceMs !== undefined) lostSinceMs.push(presence.lostSinceMs);
         continue;
       }
       nodeCount += 1;
-      // Count nodes that are halfway to their timeout, because they will expire shortly after the first node.
+      // Count a node as unreachable once half of its timeout has passed. In a mass disconnect, such nodes time out
+      // shortly after the first one.
       const isLate = nowMs - sinceMs >= limitMs(node, hasMadeContact) / 2;
       if (isLate && !farewell) silentSinceMs.push(sinceMs);
     }
@@ -357,7 +377,8 @@ export function planNodeStatus(
       isInWave: () => {
         isInWave ??= waveOf();
         if (isInWave(sinceMs)) presence.waveAtMs = nowMs;
-        // Keep the hold for one more timeout, because the affected nodes reconnect one by one.
+        // Treat the node as part of the mass disconnect for one more heartbeat timeout after it ends, because the
+        // affected nodes reconnect one by one.
         return nowMs - (presence.waveAtMs ?? -Infinity) < expiryMs;
       },
     });
@@ -370,7 +391,10 @@ export function planNodeStatus(
   return actions;
 }
 
-/** Reports whether the node is marked down and still has live tasks, which may have been replaced meanwhile. */
+/**
+ * Reports whether the node is marked down but still has tasks that are not known to be dead. Those tasks may have been
+ * replaced in the meantime.
+ */
 function isReturning(view: ClusterView, { id, status }: NodeObject): boolean {
   const mayRun = (task: Task) => !isTaskDead(task.status.state);
   return status.state === "down" && view.tasksByNode(id).some(mayRun);

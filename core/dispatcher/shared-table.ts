@@ -1,11 +1,11 @@
 /**
- * The shared table: the assignments that all nodes have (peers, networks, services and endpoints). Its versions are
- * identified by marks, which are log positions (recent.ts).
+ * The shared table holds the assignment items that every node receives: peers, networks, services and endpoints. A
+ * version of the table is identified by a position in the Raft log, called a mark (recent.ts).
  *
- * 1. At any mark, the table equals `sharedAssignments` of the state at that mark. A node's copy from a former leader
- *    therefore stays valid.
- * 2. An update leads from one mark to another. It is one object, encoded once for all nodes at that mark.
- * 3. A node without a known mark receives a cached copy of the whole table, plus the changes since that copy.
+ * 1. Each version equals `sharedAssignments` of the cluster state at that log position. The copy that a node received
+ *    from a former leader therefore stays valid.
+ * 2. An update leads from one version to another. It is encoded once for all nodes that have the same version.
+ * 3. A node whose version is unknown receives a cached copy of the whole table, plus the changes since that copy.
  */
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -13,21 +13,30 @@ import type { AssignmentItem, SharedUpdate } from "./assignment.ts";
 import { isSameItem, sharedAssignments, sharedItem, sharedKeysOf } from "./assignments.ts";
 import type { Mark, RecentChanges } from "./recent.ts";
 
-/** The whole table is sent instead of an update if more than this fraction of it has changed. */
+/**
+ * If more than this fraction of the items has changed since a node's version, the node is sent all items instead of an
+ * incremental update.
+ */
 const CHANGED_PART_MAX = 0.25;
 
 export type SharedTable = {
   items: Map<string, AssignmentItem>;
   mark: Mark;
-  /** The keys that may have changed since `mark`. */
+  /** The keys of the items that may have changed since the log position `mark`. */
   dirty: Set<string>;
-  /** The most recent full copy of the table. */
+  /** The most recently built update that contains all items, cached for nodes that need a full copy. */
   whole: SharedUpdate | undefined;
-  /** Cached updates from older marks to the current one. */
+  /**
+   * Cached incremental updates to the current version of the table, keyed by the older version (log position) from
+   * which they start.
+   */
   steps: Map<Mark, SharedUpdate | undefined>;
 };
 
-/** Creates the table for a view, which must be at the current mark of `recent`. */
+/**
+ * Creates the table of assignment items common to all nodes. `view` must contain exactly the changes that `recent` has
+ * recorded.
+ */
 export function createSharedTable(view: ClusterView, recent: RecentChanges): SharedTable {
   return {
     items: sharedAssignments(view),
@@ -38,7 +47,7 @@ export function createSharedTable(view: ClusterView, recent: RecentChanges): Sha
   };
 }
 
-/** Marks the keys that the changes may affect as dirty, for the next `advanceSharedTable`. */
+/** Records which items the changes may affect, so that the next `advanceSharedTable` recomputes them. */
 export function markSharedDirty(
   table: SharedTable,
   view: ClusterView,
@@ -49,12 +58,15 @@ export function markSharedDirty(
   }
 }
 
-/** Reports whether a dirty key belongs to a node that is not in the table yet. */
+/** Reports whether the key is the `peer/…` item of a newly joined node, which is not in the table yet. */
 export function isNewPeer(table: SharedTable, key: string): boolean {
   return key.startsWith("peer/") && !table.items.has(key);
 }
 
-/** Recomputes the dirty keys from the view. Returns the resulting update, or undefined if nothing changed. */
+/**
+ * Recomputes the items that may have changed. Returns the resulting incremental update for the nodes, or undefined if
+ * nothing changed.
+ */
 export function advanceSharedTable(
   table: SharedTable,
   view: ClusterView,
@@ -80,7 +92,10 @@ export function advanceSharedTable(
   return update;
 }
 
-/** Returns the updates, in order, that bring a node from the mark `held` (or from nothing) to the table's mark. */
+/**
+ * Returns the updates, in order, that bring a node's copy of the table up to date. `held` is the version (log position)
+ * that the node has, or undefined if it has no copy.
+ */
 export function catchUp(
   table: SharedTable,
   view: ClusterView,
@@ -97,7 +112,10 @@ export function catchUp(
   return [table.whole];
 }
 
-/** Returns the update from a mark, or undefined if the mark is unknown or too much has changed since. */
+/**
+ * Returns the incremental update from the version `from` to the current version. Returns undefined if `from` is unknown
+ * or too much has changed since.
+ */
 function stepFrom(
   table: SharedTable,
   view: ClusterView,

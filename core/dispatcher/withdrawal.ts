@@ -19,31 +19,38 @@ import type { ClusterView } from "../store/view.ts";
 import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
 
 /**
- * The longest wait for acknowledgements. They usually take 50 to 150 ms, or seconds on an overloaded host. A dead
- * node's session expires sooner (after 4 s by default).
+ * The longest wait for all nodes to acknowledge that they have removed a task from their load balancers. That usually
+ * takes 50 to 150 ms, or seconds on an overloaded host. A dead node's session expires sooner (after 4 s by default).
  */
 export const ACK_WAIT_MS = 5_000;
 /**
- * The default time between the last acknowledgement and the stop request. It covers connections that are being opened,
- * which the task's node cannot observe yet.
+ * The default delay between the removal of a task from all load balancers and the request to stop it. It covers
+ * connections that are still being established, which the task's node cannot see yet.
  */
 export const DRAIN_MS = 300;
 /** The drain time for `--endpoint-mode dnsrr`, where clients cache task addresses for the DNS TTL (LIST_TTL_S). */
 export const DRAIN_MS_DNSRR = 3_300;
-/** The longest wait for open connections. A busy long-lived connection delays every stop by this much. */
+/**
+ * How long a node waits for a task's open connections to close before stopping it. A busy long-lived connection delays
+ * every stop by this much.
+ */
 export const CONNECTION_DRAIN_MS = 3_000;
 export const DRAIN_LABEL = "shoal.drain";
 export const DRAIN_MS_MAX = 3_600_000;
 
 type Withdrawal = {
   /**
-   * The generation that each session must acknowledge. Tasks withdrawn in the same step share the map. It is undefined
-   * until that step has been sent.
+   * The acknowledgements still outstanding: for each session, the number (generation) of the message that removed the
+   * task from the load balancer. Tasks removed by the same message share the map. Undefined until that message has been
+   * sent.
    */
   waiting: Map<string, number> | undefined;
   drainMs: number;
   ackDueMs: number;
-  /** The end of the drain time. It is set once all acknowledgements have arrived or timed out. */
+  /**
+   * When the task's node may be told to stop the task. It is set once all nodes have acknowledged the task's removal
+   * from their load balancers, or the wait for them has timed out.
+   */
   stopAtMs: number | undefined;
 };
 export type Withdrawals = Map<TaskId, Withdrawal>;
@@ -54,8 +61,9 @@ export function isHeld(withdrawals: Withdrawals, taskId: TaskId): boolean {
 }
 
 /**
- * Starts a withdrawal if the task is due to stop, may still get traffic and has none yet. Returns true if it started
- * one. With `isToldLater`, the caller must call `awaitSessions` once the update has been sent.
+ * Starts draining the task if it is due to stop, may still get traffic and is not draining already. Returns true if
+ * draining started. Pass `isToldLater` if the nodes have yet to be sent the task's removal from their load balancers;
+ * the caller must then call `awaitSessions` after sending it.
  */
 export function beginWithdrawal(
   withdrawals: Withdrawals,
@@ -73,7 +81,10 @@ export function beginWithdrawal(
   return true;
 }
 
-/** Reads the service's labels, not the task's copy: changing a label replaces no task. */
+/**
+ * Returns how long the task keeps running after its removal from the load balancers. It reads the service's current
+ * labels, not the task's copy of them, because a label change does not replace tasks.
+ */
 function drainTimeMs(view: ClusterView, task: Task): number {
   const service = view.service(task.serviceId);
   const labels = service?.spec.Labels;
@@ -84,8 +95,8 @@ function drainTimeMs(view: ClusterView, task: Task): number {
 }
 
 /**
- * Reports whether the task can serve until the proxy switches to another task. Without another task, as in a
- * stop-first update of one replica, waiting for the proxy would only prolong the outage.
+ * Reports whether this task is still serving and the service has another task to which a reverse proxy can switch.
+ * Without another task, as in a stop-first update of one replica, waiting for the proxy would only prolong the outage.
  */
 function canProxySwitch(view: ClusterView, task: Task): boolean {
   const isUp = (replica: Task) =>
@@ -103,7 +114,10 @@ export function connectionDrainMs(view: ClusterView, task: Task): number | undef
   return isExplicit ? undefined : CONNECTION_DRAIN_MS;
 }
 
-/** Records, for each session, the generation that marked these tasks' endpoints as not ready. */
+/**
+ * Records which acknowledgements these draining tasks wait for. `generations` gives, for each session, the number of
+ * the message that removed the tasks from the load balancer.
+ */
 export function awaitSessions(
   withdrawals: Withdrawals,
   taskIds: readonly TaskId[],
@@ -116,8 +130,8 @@ export function awaitSessions(
 }
 
 /**
- * Records that a session has applied this generation (Infinity if it has closed). Returns true if that was the last
- * acknowledgement that some withdrawal was waiting for.
+ * Records that a session's node has applied all messages up to `generation`; pass Infinity for a closed session.
+ * Returns true if this was the last acknowledgement that a draining task was waiting for.
  */
 export function acknowledgeWithdrawals(
   withdrawals: Withdrawals,
@@ -136,7 +150,10 @@ export function acknowledgeWithdrawals(
   return isLast;
 }
 
-/** Removes finished withdrawals. Returns the tasks that can now be stopped, and the time of the next check. */
+/**
+ * Removes the tasks that have finished draining. Returns these tasks, which can now be stopped, and the time at which
+ * to call this function again.
+ */
 export function endWithdrawals(
   withdrawals: Withdrawals,
   view: ClusterView,

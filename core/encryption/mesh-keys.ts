@@ -26,13 +26,16 @@ export const MESH_KEY_OVERLAP_MS = 3_600_000;
 export type MeshKeysStep = {
   /** The keys to keep. */
   kept: MeshKey[];
-  /** A new key must be appended to `kept`. */
+  /** True if a new key must be generated and appended to `kept`. */
   isNewWanted: boolean;
-  /** False if the keys need no change. */
+  /** True if the stored keys must change: a key has to be added or dropped. */
   isDue: boolean;
 };
 
-/** Returns the next step of key rotation. Once the step has been applied, `isDue` is false. */
+/**
+ * Decides which keys for encrypted networks to keep and whether to create a new one. Once the result has been stored, a
+ * repeated call returns `isDue: false`.
+ */
 export function planMeshKeys(
   view: Pick<ClusterView, "cluster" | "networks" | "nodes">,
   nowMs: UnixMs,

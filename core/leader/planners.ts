@@ -12,8 +12,8 @@ import type { Planner } from "../store/plan.ts";
 import { planSchedule } from "../scheduler/schedule.ts";
 
 /**
- * All planners, in running order. If two change the same task in one round, the earlier one wins, so removal comes
- * first, then eviction, then creation and scheduling.
+ * The leader's control loops ("planners"), in the order in which they run. If two of them change the same task in one
+ * run, the earlier one wins, so removal comes first, then eviction, then creation and scheduling.
  */
 export const PLANNERS: readonly Planner[] = [
   planReaping,

@@ -22,7 +22,10 @@ import type {
 } from "../threads/protocol.ts";
 import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
 
-/** A longer backlog, such as the log replay after a start, is applied in several transactions. */
+/**
+ * The maximum number of log entries applied per transaction. A longer backlog, such as the log replay at startup, is
+ * split into several transactions.
+ */
 const ENTRIES_PER_TRANSACTION_MAX = 1_000;
 /**
  * The applied index is reported to the consensus thread at this interval, or after this many entries. Consensus needs
@@ -50,7 +53,7 @@ export type StateLoopDeps = {
   toConsensus(message: StateToConsensus, transfer?: ArrayBuffer[]): void;
   /** Ends the thread, once the response to `stop` has been sent. */
   exit(): void;
-  /** Called before the leader's duties start or stop. */
+  /** Called just before this manager starts or stops running the leader's control loops and dispatcher. */
   onLeadershipChange?(isLeader: boolean): void;
 };
 
@@ -67,13 +70,19 @@ type Loop = StateLoopDeps & {
   recent: RecentChanges;
   leader: Leader | undefined;
   leaderTerm: number;
-  /** A request on the main thread is waiting for an entry, so batches are persisted without delay. */
+  /**
+   * True while a request on the main thread is waiting for a log entry to be applied. Entries are then written to
+   * state.db immediately instead of being batched.
+   */
   isAwaited: boolean;
-  /** How far this host's clock is ahead of the cluster's time. */
+  /** How far this host's clock is ahead of the time on which the managers agree. */
   aheadMs: number;
-  /** While the disk is full, the leader's proposals are dropped; they are proposed again later. */
+  /** True while the disk is nearly full. The leader's own proposals are then dropped, and are proposed again later. */
   isHeld: boolean;
-  /** Set by `halt`. Messages from the consensus thread are then ignored. */
+  /**
+   * True once the cluster requires a newer feature level than this binary supports (see `halt`). Messages from the
+   * consensus thread are then ignored.
+   */
   isOutdated: boolean;
 };
 

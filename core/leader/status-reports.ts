@@ -2,8 +2,8 @@
  * Filters the task statuses that nodes report, batches them into proposals, and responds once they are applied.
  *
  * 1. Each node has one report in flight. The queue is bounded both in total and per node.
- * 2. A planning round can block this thread for a second in very large clusters, so several proposals may be in flight
- *    to keep Raft busy meanwhile.
+ * 2. A run of the control loops can block this thread for a second in very large clusters, so several proposals may be
+ *    in flight to keep Raft busy meanwhile.
  */
 import { ClusterError, type ErrorBody } from "../errors.ts";
 import { type NodeId, newId } from "../ids.ts";
@@ -17,14 +17,17 @@ import type { ClusterView } from "../store/view.ts";
 
 const REPORT_DEBOUNCE_MS = 10;
 const REPORTS_PER_PROPOSAL_MAX = 1_000;
-/** The size limit for a proposal of several statuses. The RPC schema keeps a single status below it. */
+/**
+ * The size limit for a Raft proposal that contains several task statuses. A single status is always smaller, because
+ * the RPC schema limits its size.
+ */
 const REPORT_BYTES_MAX = 1024 * 1024;
 /** Limits on the number and total size of status proposals in flight. */
 const REPORT_PROPOSALS_MAX = 16;
 const REPORT_BYTES_IN_FLIGHT_MAX = 4 * 1024 * 1024;
 /** The queue's capacity. Further statuses are rejected as busy, and their nodes retry. */
 const REPORTS_WAITING_MAX = 100_000;
-/** The limit on queued statuses per node, so that one node cannot crowd out the others. */
+/** The maximum number of queued statuses per node, so that one node cannot fill the queue and lock out the others. */
 const REPORTS_OF_NODE_MAX = 1_000;
 const REPORT_TIMEOUT_MS = 5_000;
 /** The tolerated clock skew. A status timestamp that is further off is replaced by the leader's time. */
@@ -51,7 +54,7 @@ export function startReports(ports: ReportDeps) {
   let cancelFlush: (() => void) | undefined;
   const hasRoom = () =>
     proposed.size < REPORT_PROPOSALS_MAX && bytesUnderWay < REPORT_BYTES_IN_FLIGHT_MAX;
-  /** Removes a proposal from the in-flight set, and returns its batch. */
+  /** Removes a proposal from the in-flight set, and returns the batch of statuses that it contained. */
   const settle = (proposalId: string) => {
     const batch = proposed.get(proposalId);
     if (!batch) return undefined;
@@ -161,10 +164,12 @@ export function startReports(ports: ReportDeps) {
 }
 
 /**
- * Corrects an implausible status timestamp. A node's clock can be arbitrarily wrong, and the timestamp affects restart
- * delays and is shown to users. A time in the future, or before the task's creation, becomes the leader's time. If the
- * task is already in the reported state, its stored time is used instead, also for a report that is older than it.
- * Repeated reports are then idempotent, and `apply` does not drop them as stale.
+ * Corrects an implausible timestamp in a reported task status. A node's clock can be arbitrarily wrong, and the
+ * timestamp affects restart delays and is shown to users.
+ *
+ * A time in the future, or before the task's creation, is replaced by the leader's time. If the task is already in the
+ * reported state, the stored timestamp is used instead, and it also replaces any earlier reported time. Repeated
+ * reports are then idempotent, and the store does not drop them as stale.
  */
 function withPlausibleTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
   const firstMs = (task?.createdAtMs ?? nowMs) - CLOCK_SKEW_MS_MAX;

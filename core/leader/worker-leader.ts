@@ -54,21 +54,33 @@ import { splitPlan } from "../store/cut-plan.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
 
-/** Planning starts this long after the last change, but at most PLAN_DELAY_MS_MAX after the first. */
+/**
+ * The leader runs its control loops this long after the last state change, but at most PLAN_DELAY_MS_MAX after the
+ * first change.
+ */
 const PLAN_DEBOUNCE_MS = 15;
 const PLAN_DELAY_MS_MAX = 200;
 const PLAN_TIMEOUT_MS = 2_000;
-/** The delay before replanning when all of a plan's actions were dropped, unless the state changes first. */
+/**
+ * The delay before the control loops run again if the store rejected all of their proposed actions. A state change
+ * triggers them earlier.
+ */
 const PLAN_RETRY_MS = 1_000;
 /**
- * After this many consecutive non-empty plans, rounds are throttled, in case planners are undoing each other's work.
+ * If the control loops propose changes in this many consecutive runs, further runs are throttled, because the loops may
+ * be undoing each other's work.
  */
 const PLAN_ROUNDS_UNDELAYED_MAX = 50;
-/** The number of oversized objects remembered, so that each is logged only once. */
+/**
+ * The maximum number of objects remembered as too large for a log entry, so that the warning for each is logged only
+ * once.
+ */
 const WARNED_MAX = 1_000;
 const WAKE_MS_MIN = 50;
 const WAKE_MS_MAX = 60_000;
-/** A tick that is later than this means that the thread or the host was stalled. */
+/**
+ * If the periodic timer fires more than this much too late, the thread or the host is considered to have been stalled.
+ */
 const TICK_DELAY_MS_MAX = 500;
 /** A larger change in the offset between the wall clock and the monotonic clock counts as a clock jump. */
 const CLOCK_JUMP_MS_MIN = 1_000;
@@ -76,13 +88,19 @@ const DISPATCH_DEBOUNCE_MS = 5;
 const NOTHING_CACHED: CachedAssignments = { mark: "", payloads: [] };
 
 export type LeaderDeps = {
-  /** The live view over the worker's rows. */
+  /** The cluster state in the state worker's memory. It is live: it changes as entries are applied. */
   view: ClusterView;
   planners: readonly Planner[];
   random: Random;
-  /** The history of recent changes. Each batch is added to it before `applied` is called. */
+  /**
+   * The history of recently changed objects. The caller adds each batch of entries to it before calling
+   * `Leader.applied`.
+   */
   recent: RecentChanges;
-  /** Submits a proposal. Its result is reported under `id`, through `applied` or `refused`. */
+  /**
+   * Submits a Raft proposal. The caller reports its result under the same `id`, by calling `Leader.applied` or
+   * `Leader.refused`.
+   */
   propose(id: string, data: Uint8Array): void;
   output(output: StateOutput): void;
   time: LeaderTime;
@@ -90,9 +108,9 @@ export type LeaderDeps = {
 
 /** Clocks and timers, which are real in worker.ts and virtual in the simulator. */
 export type LeaderTime = {
-  /** The proposer's wall clock. */
+  /** Returns the wall-clock time used for timestamps in proposals, in Unix milliseconds. */
   wallMs: () => number;
-  /** A clock that is never set and never goes back. */
+  /** Returns the time of a monotonic clock, in milliseconds. */
   monotonicMs: () => number;
   /** Calls `run` once after the delay. Returns a cancel function, which is safe to call at any time. */
   after: (delayMs: number, run: () => void) => () => void;
@@ -100,18 +118,21 @@ export type LeaderTime = {
 
 export type Leader = {
   /**
-   * Opens a session. Its complete assignment set is sent through `output` afterwards.
-   * @throws {ClusterError} not-found for a removed node; failed-precondition if another node has its address.
+   * Opens a node's session. The node's complete set of assignments is emitted through `LeaderDeps.output` afterwards.
+   * @throws {ClusterError} not-found if the node was removed; failed-precondition if another node has the same address.
    */
   openSession(info: SessionInfo, held?: CachedAssignments): { heartbeatPeriodMs: number };
   closeSession(sessionId: string): void;
-  /** Records a heartbeat. An unknown session gets a `session-end`, so that the node opens a new one. */
+  /**
+   * Records a heartbeat. If the session is unknown, a `session-end` message is emitted, so that the node opens a new
+   * session.
+   */
   heartbeat(beat: { nodeId: string; sessionId: string }): void;
-  /** Records that the session's node has applied its assignments up to this generation. */
+  /** Records that the session's node has applied all assignment messages up to the sequence number `generation`. */
   assignmentsApplied(session: { sessionId: string; generation: number }): void;
   /** Sets the managers that Raft currently cannot reach. */
   silentMembers(nodeIds: readonly string[]): void;
-  /** Records a node's shutdown notice. */
+  /** Records that a node's agent announced a deliberate stop, and its reason. */
   farewell(word: { nodeId: string; farewell: ShutdownReason }): void;
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
@@ -123,7 +144,7 @@ export type Leader = {
     nodeId: string;
     sessionId: string;
     statuses: { taskId: string; status: TaskStatus }[];
-    /** With these statuses, the node has reported all of its tasks. */
+    /** True if, with this report, the node has sent the status of every one of its tasks. */
     hasToldAll?: boolean;
   }): Promise<void>;
   /** Must be called after each batch of entries is applied. */
@@ -135,8 +156,8 @@ export type Leader = {
 };
 
 /**
- * Starts the leader's duties and plans immediately. Node timeouts start now, so that no node is marked down because of
- * the time without a leader.
+ * Starts the leader's work (control loops, node sessions, dispatching), and runs the control loops immediately.
+ * Heartbeat timeouts start now, so that the time without a leader does not count against any node.
  */
 export function startLeader(ports: LeaderDeps): Leader {
   const { view } = ports;
@@ -155,7 +176,10 @@ export function startLeader(ports: LeaderDeps): Leader {
   let lastTickMs = monotonicMs();
   let lastPulseMs = lastTickMs;
   let wallOffsetMs = wallMs() - lastTickMs;
-  /** The clock for node timeouts. It pauses while either thread is stalled, since no heartbeats are processed then. */
+  /**
+   * Returns the time used for heartbeat timeouts. It stops advancing while this thread or the main thread is stalled,
+   * because no heartbeats are processed then.
+   */
   const livenessMs = () => {
     const lastMs = Math.min(lastTickMs, lastPulseMs);
     return Math.min(monotonicMs(), lastMs + PULSE_MS + TICK_DELAY_MS_MAX);
@@ -176,7 +200,8 @@ export function startLeader(ports: LeaderDeps): Leader {
     lastTickMs = tickAfter(lastTickMs);
     const jumpMs = wallMs() - lastTickMs - wallOffsetMs;
     wallOffsetMs += jumpMs;
-    // Planners' deadlines use the wall clock, so a jump invalidates the pending wake-up timer.
+    // The control loops compute their deadlines from the wall clock. After a clock jump their wake-up timer is wrong,
+    // so run them now.
     if (Math.abs(jumpMs) > CLOCK_JUMP_MS_MIN) planning.planNow();
     endSessions(expireSessions(sessions, view, livenessMs()));
     if (planNodeStatus(sessions, view, livenessMs()).length > 0) planning.planNow();
@@ -242,7 +267,8 @@ export function startLeader(ports: LeaderDeps): Leader {
     },
     applied: (batch) => {
       if (hasStopped) return;
-      // Do this before dispatching, so that a removed node's session closes instead of receiving an update.
+      // Expire the sessions of changed nodes before dispatching, so that a removed node's session is closed instead of
+      // receiving an update.
       const changedNodes = batch.changes.flatMap(({ table, id }) => (table === "node" ? [id] : []));
       if (changedNodes.length > 0) {
         endSessions(expireSessions(sessions, view, livenessMs(), changedNodes));
@@ -271,7 +297,7 @@ export function startLeader(ports: LeaderDeps): Leader {
 /** Starts the dispatch loop, which batches store changes and sends the resulting assignments to the sessions. */
 function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch) {
   let undispatched: Change[] = [];
-  /** Caches encoded updates, because many sessions receive the same update, some of them in a later round. */
+  /** Caches the encoded form of each update, because many sessions receive the same update, some of them only later. */
   const packed = new WeakMap<SharedUpdate, Uint8Array>();
   const pack = (update: SharedUpdate) => {
     const bytes = packed.get(update) ?? packUpdate(update);
@@ -307,18 +333,24 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
   return { schedule, stop };
 }
 
-/** Starts the planning loop: debounce changes, plan, propose, wait until the plan is applied, and repeat. */
+/**
+ * Starts the loop that reconciles the cluster: wait briefly after a change, run the planners (orchestrators, allocator,
+ * scheduler), propose their actions, wait until these are applied, and repeat.
+ */
 function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
   const { wallMs, monotonicMs, after } = ports.time;
   const inFlight = new Set<string>();
-  /** Something changed since the last plan was made. */
+  /** True if the state has changed since the planners last ran. */
   let isDirty = false;
   let firstDirtyMs = 0;
-  /** The number of consecutive rounds with a non-empty plan. */
+  /** The number of consecutive planner runs that proposed at least one action. */
   let roundCount = 0;
-  /** The earliest start of the next round. Each round is followed by an equal pause, which leaves time for applying. */
+  /**
+   * The earliest time for the next planner run. Each run is followed by a pause as long as the run itself, which leaves
+   * this thread time to apply entries.
+   */
   let earliestMs = 0;
-  /** The last round only updated node statuses, and skipped the planners. */
+  /** True if the last run skipped the planners and only updated node statuses, because a down node had reconnected. */
   let wasForReturns = false;
   let cancelPlan: (() => void) | undefined;
   let cancelWake: (() => void) | undefined;
@@ -331,7 +363,8 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
 
   const plan = () => {
     cancelPlan = undefined;
-    // A plan is in flight. `applied` schedules the next round when it, or its fence, has been applied.
+    // The previous run's proposals are still in flight. `applied` schedules the next run once they are known to be
+    // applied or lost.
     if (inFlight.size > 0) {
       markDirty();
       return;
@@ -341,8 +374,8 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
     const nowMs = wallMs();
     const startedMs = monotonicMs();
     const ofSessions = planSessions();
-    // A returning node is still down in this view, so the planners would reschedule its tasks. Skip them for this
-    // round, but never twice in a row, so that they are not starved while many nodes return.
+    // A node that has just reconnected is still marked down in the store, so the planners would reschedule its tasks.
+    // Skip the planners this time, but never twice in a row, so that they still run while many nodes reconnect.
     wasForReturns = !wasForReturns && ofSessions.some((action) => endsAbsence(ports.view, action));
     const planned: Plan = wasForReturns
       ? { actions: [], reasons: [] }
@@ -370,8 +403,9 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
   };
 
   /**
-   * Sends an empty proposal after a plan has timed out. Replanning while the plan is merely late would create its tasks
-   * twice. Raft preserves order, so once the fence is applied, the plan has been either applied or lost.
+   * Sends an empty proposal (a fence) after the planners' proposals have timed out. Planning again while those
+   * proposals are merely late would create their tasks twice. Raft preserves order, so once the fence is applied, the
+   * earlier proposals have been either applied or lost.
    */
   const fence = () => {
     markDirty();

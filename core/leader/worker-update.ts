@@ -1,15 +1,22 @@
 /**
- * Encodes updates of the shared table as JSON, compressed with Zstandard above a size threshold. Repeated IDs dominate,
- * so an update shrinks to about a tenth. The state worker encodes each update once, to spare the main thread.
+ * Encodes the updates that the dispatcher broadcasts to all nodes (peers, networks, services, endpoints) as JSON,
+ * compressed with Zstandard above a size threshold. Updates consist mostly of repeated IDs, so they shrink to about a
+ * tenth. The state worker encodes each update once, to keep that work off the main thread.
  */
 import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import type { SharedUpdate } from "../dispatcher/assignment.ts";
 
 /** Updates smaller than this are not worth compressing. */
 const PACKED_BYTES_MIN = 1_024;
-/** First byte of Zstandard's magic number; JSON begins with a brace. */
+/**
+ * The first byte of Zstandard's magic number. It distinguishes a compressed update from plain JSON, which begins with a
+ * brace.
+ */
 const ZSTD_START = 0x28;
-/** The limit on an update's decompressed size. It is ten times the whole table of the largest supported cluster. */
+/**
+ * The limit on an update's decompressed size. It is ten times the size of a full update in the largest supported
+ * cluster.
+ */
 const UPDATE_BYTES_MAX = 1024 * 1024 * 1024;
 
 export function packUpdate(update: SharedUpdate): Uint8Array {

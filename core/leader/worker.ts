@@ -32,7 +32,7 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
   const server = serveWorker<StateInput, StateResponse, StateOutput>((input, port) => {
     if (input.type === "init") return init(input, port);
     if (loop) return loop.fromMain(input);
-    // The manager also stops a worker whose `init` has failed.
+    // `stop` is the only valid message here: the manager sends it even if `init` has failed.
     assert(input.type === "stop", `The state worker received ${input.type} before init`);
     exit();
     return { type: "done" };

@@ -14,14 +14,14 @@ export type Attachment = ObjectMeta & {
    * it.
    */
   address: string;
-  /** Present on a network with IPv6. */
+  /** The container's IPv6 address, if the network has IPv6. */
   address6?: string;
   /** The container's name. Other containers on the network can resolve it and its aliases. */
   name: string;
   aliases: string[];
   /** The container's short ID and hostname; absent until its node has reported them. */
   hostnames?: string[];
-  /** A stopped container keeps its address, but its names do not resolve. */
+  /** True if the container is stopped. It then keeps its address, but its names do not resolve. */
   isStopped?: boolean;
 };
 

@@ -2,7 +2,9 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 
-/** Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs. */
+/**
+ * An external CA that signs node certificates. Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs.
+ */
 export type ExternalCa = {
   Protocol: "cfssl";
   URL: string;
@@ -33,9 +35,12 @@ export type ClusterSpec = {
 /** A root CA rotation in progress. See core/ca/root-rotation.ts for its steps. */
 export type CaRotation = {
   certificatePem: string;
-  /** Empty if an external CA signs. */
+  /** The new root's private key. Empty if an external CA signs the certificates. */
   keyPem: string;
-  /** The roots of earlier rotations that this one replaced. Nodes may still have certificates issued by them. */
+  /**
+   * The root certificates of earlier, unfinished rotations that this rotation replaced. Nodes may still have
+   * certificates issued by those roots.
+   */
   replacedPem?: string;
   /** The new root's public key (base64 SPKI), in the form in which nodes report their issuer. */
   issuerPublicKey: string;
@@ -48,7 +53,7 @@ export type CaRotation = {
 /** A key for encrypted networks. See core/encryption/mesh-keys.ts for its rotation. */
 export type MeshKey = {
   id: string;
-  /** 32 bytes in base64. The agent encrypts this field before it is stored. */
+  /** The key material: 32 bytes in base64. The agent encrypts this field before it is stored. */
   secret: string;
   createdAtMs: UnixMs;
 };
@@ -59,31 +64,40 @@ export type MeshKey = {
  */
 export type Cluster = ObjectMeta & {
   spec: ClusterSpec;
-  /** If `keyPem` is empty, only an external CA signs certificates. */
+  /** The cluster's root CA. If `keyPem` is empty, only an external CA can sign certificates. */
   rootCa: { certificatePem: string; keyPem: string };
-  /** Present while a new root is replacing `rootCa`. */
+  /** The state of the root CA rotation, present while a new root is replacing `rootCa`. */
   caRotation?: CaRotation;
-  /** Complete tokens, `SWMTKN-1-<digest>-<secret>`. */
+  /** The complete join tokens, in the form `SWMTKN-1-<digest>-<secret>`. */
   joinTokens: { worker: string; manager: string };
   /** The key (`SWMKEY-1-…`) that unlocks a manager at startup. It is present while autolock is enabled. */
   unlockKey?: string;
-  /** Selects the data key used for encrypting secrets. By default, managers use their newest key. */
+  /**
+   * The IDs of the keys that encrypt secrets in the store: `sealingId` is the key in use, and `nextId` is its
+   * replacement during a key rotation. By default, managers use their newest key.
+   */
   dataKeys?: { sealingId?: string; nextId?: string };
   /** The CIDR blocks from which overlay subnets are allocated. */
   addressPools: string[];
   subnetSize: number;
-  /** CIDR from which each node gets one /32 mesh address; never overlaps a subnet. */
+  /**
+   * The CIDR block from which each node gets its own /32 address in the overlay mesh. It never overlaps a network's
+   * subnet.
+   */
   meshPool: string;
   /** The keys for encrypted networks, oldest first. Present only while such a network exists. */
   meshKeys?: MeshKey[];
   dataPathPort: number;
-  /** The cluster's feature level (core/store/levels.ts). The default is FIRST_LEVEL. */
+  /**
+   * The cluster's feature level, which is a version number that all managers support (core/store/levels.ts). The
+   * default is FIRST_LEVEL.
+   */
   level?: number;
 };
 
 /**
- * A node that misses this many heartbeats is marked down, unless there is a reason to wait (dispatcher/absence.ts).
- * With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
+ * The number of missed heartbeats after which a node is marked down, unless dispatcher/absence.ts finds a reason to
+ * wait longer. With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
  */
 export const HEARTBEAT_MISSED_MAX = 4;
 /** The shortest allowed heartbeat period. */

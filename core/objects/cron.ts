@@ -24,7 +24,10 @@ export type CronTimes = {
 
 const MINUTE_MS = 60_000;
 const HOUR_MINUTES = 60;
-/** The search horizon. 29 February falls on a given weekday every 28 years, or 40 years around 1900 and 2100. */
+/**
+ * How far ahead to search for the next matching time. The rarest schedule is 29 February on a given weekday, which
+ * occurs every 28 years, or after 40 years around 1900 and 2100.
+ */
 const AHEAD_MS_MAX = 40 * 366 * 86_400_000;
 /** The maximum number of search steps, each of which advances by at most a day. */
 const STEPS_MAX = 100_000;
@@ -157,7 +160,8 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
     const clock = zone.clockAt(atMs);
     let minutes = 1;
     if (!isDay(times, clock)) {
-      // Skip only to 22:00, because a daylight-saving change can shorten the day by up to two hours.
+      // This day does not match. Jump to 22:00 instead of midnight, because a daylight-saving change can shorten the
+      // day by up to two hours, and a longer jump could skip the start of the next day.
       minutes = Math.max(1, 22 - clock.hour) * HOUR_MINUTES - clock.minute;
     } else if (!times.hours.has(clock.hour)) minutes = HOUR_MINUTES - clock.minute;
     else if (times.minutes.has(clock.minute) && !isRepeatedLocalTime(times, zone, clock, atMs))

@@ -1,6 +1,7 @@
 /**
- * A node whose agent runs while its Docker Engine is down. The agent reports the outage in its description, and the
- * leader gives the node the state `unknown`: its running tasks keep their traffic, and it gets no new tasks.
+ * Describes an outage in which a node's agent is running but its Docker Engine is not working. The agent reports the
+ * outage in the node's description, and the leader sets the node's state to `unknown`: its running tasks keep receiving
+ * traffic, but it gets no new tasks.
  */
 
 export type EngineOutage = {
@@ -9,11 +10,11 @@ export type EngineOutage = {
    * engine cannot list its containers or networks. A newer agent may send other codes.
    */
   reason: string;
-  /** For display only. */
+  /** The underlying error text, for display only. */
   detail: string;
 };
 
-/** Returns the outage that the node reported last. */
+/** Returns the Docker Engine outage in the node's latest description, or undefined if its engine is working. */
 export function engineOutageOf(
   node: { description?: { engineOutage?: EngineOutage } } | undefined,
 ): EngineOutage | undefined {
@@ -25,7 +26,7 @@ export function describeOutage({ reason, detail }: EngineOutage): string {
   return `Docker Engine is ${reason} (${detail})`;
 }
 
-/** Tells the user how to end an outage. */
+/** Returns advice for the user on how to end a Docker Engine outage on this host. */
 export function outageRemedy(host: string): string {
   return `start or restart Docker on ${host} (systemctl restart docker; journalctl -u docker shows why it failed)`;
 }

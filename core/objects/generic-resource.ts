@@ -9,7 +9,10 @@ export type GenericResource =
   | { NamedResourceSpec: { Kind: string; Value: string } }
   | { DiscreteResourceSpec: { Kind: string; Value: number } };
 
-/** Parses a list from a client or an engine, dropping malformed items and zero amounts (which Go omits). */
+/**
+ * Parses a list of generic resources from an API client or a Docker Engine. It drops malformed items and items with an
+ * amount of zero (a field that Go's JSON encoding omits).
+ */
 export function readGenericResources(list: readonly unknown[]): GenericResource[] {
   const resources: GenericResource[] = [];
   for (const item of list) {
@@ -42,7 +45,8 @@ function textOf(value: unknown): string {
 export function genericReservationProblem(list: readonly unknown[]): string | undefined {
   for (const item of list) {
     const named = partOf(item, "NamedResourceSpec");
-    // Source: SwarmKit api/genericresource/validate.go.
+    // Services may reserve only amounts, not named resources. Source of the message: SwarmKit
+    // api/genericresource/validate.go.
     if (named) return `invalid argument for resource ${textOf(named["Kind"])}`;
     const { Kind, Value } = partOf(item, "DiscreteResourceSpec") ?? {};
     const isWhole = Value === undefined || (Number.isSafeInteger(Value) && Number(Value) >= 0);

@@ -19,7 +19,10 @@ const OVERLAP_LABEL = "shoal.schedule.overlap";
 /** All schedule labels. The API rejects other labels with the same prefix. */
 export const SCHEDULE_LABELS: readonly string[] = [SCHEDULE_LABEL, TIME_ZONE_LABEL, OVERLAP_LABEL];
 
-/** The tolerated clock skew between hosts that start runs. A skew within it must not start a run twice. */
+/**
+ * The tolerated clock difference between hosts that start runs of a cron job. A difference up to this size must not
+ * cause a run to start twice.
+ */
 export const CLOCK_SKEW_MS_MAX = 60_000;
 
 type JobSchedule = { times: CronTimes; zone: TimeZone; overlap: "skip" | "replace" };
@@ -39,7 +42,10 @@ export function replacesRuns({ Labels: labels }: ServiceSpec): boolean {
   return labels?.[OVERLAP_LABEL] === "replace";
 }
 
-/** The size of the result cache. Planners ask in every round, and finding a distant time takes hundreds of steps. */
+/**
+ * The maximum number of cached next-run times. They are cached because the leader needs them after every state change,
+ * and finding a distant time takes hundreds of search steps.
+ */
 const KNOWN_MAX = 1_000;
 const known = new Map<string, UnixMs | undefined>();
 
@@ -48,7 +54,10 @@ export function nextRunAfter(spec: ServiceSpec, sinceMs: UnixMs): UnixMs | undef
   return isScheduled(spec) ? nextTimeOf(spec.Labels ?? {}, sinceMs) : undefined;
 }
 
-/** Like `nextRunAfter`, but takes the service's labels. */
+/**
+ * Returns the first time after `sinceMs` that matches the schedule in a service's labels, or undefined if the labels
+ * have no valid schedule.
+ */
 export function nextTimeOf(labels: Labels, sinceMs: UnixMs): UnixMs | undefined {
   if (labels[SCHEDULE_LABEL] === undefined) return undefined;
   const key = [sinceMs, labels[TIME_ZONE_LABEL], labels[SCHEDULE_LABEL]].join(" ");

@@ -5,7 +5,7 @@ import type { Labels } from "./object-meta.ts";
 export const LISTEN_LABEL = "shoal.listen";
 const LISTEN_MS_MAX = 3_600_000;
 
-/** Parses the label into milliseconds. Returns undefined if it is absent or invalid. */
+/** Parses the `shoal.listen` label into milliseconds. Returns undefined if the label is absent or invalid. */
 export function listenMsOf(labels: Labels): number | undefined {
   const text = labels[LISTEN_LABEL];
   if (text === undefined) return undefined;
@@ -13,7 +13,7 @@ export function listenMsOf(labels: Labels): number | undefined {
   return ms !== undefined && ms <= LISTEN_MS_MAX ? ms : undefined;
 }
 
-/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
+/** Validates the `shoal.listen` label. Returns an error message, or undefined if the label is valid or absent. */
 export function listenProblem(labels: Labels = {}): string | undefined {
   const text = labels[LISTEN_LABEL];
   if (text === undefined || listenMsOf(labels) !== undefined) return undefined;

@@ -5,8 +5,9 @@ export type NetworkSpec = {
   Name: string;
   Labels: Labels;
   /**
-   * `overlay`; `host`, `bridge` or `null` for the predefined networks; or a local-scope engine driver (macvlan, ipvlan,
-   * bridge or a plugin), with which each node creates its own network (`isNodeLocal`).
+   * The network driver. It is `overlay`; or `host`, `bridge` or `null` for the predefined networks; or a local-scope
+   * driver (macvlan, ipvlan, bridge or a plugin), with which each node creates its own instance of the network
+   * (`isNodeLocal`).
    */
   Driver: string;
   Options: Record<string, string>;
@@ -21,15 +22,24 @@ export type NetworkSpec = {
 
 export type Network = ObjectMeta & {
   spec: NetworkSpec;
-  /** An overlay network's IPv4 subnet. The proposer chooses it at creation, and `apply` rejects overlaps. */
+  /**
+   * An overlay network's IPv4 subnet. The manager that creates the network chooses it, and the store rejects
+   * overlapping subnets.
+   */
   subnet?: string;
   gateway?: string;
   /** The IPv6 subnet of a network with `EnableIPv6`, in canonical form (RFC 5952). */
   subnet6?: string;
   gateway6?: string;
-  /** The VXLAN ID, from 4096 upwards, shown as vxlanid_list. The data path does not use it; it routes by address. */
+  /**
+   * The VXLAN ID, from 4096 upwards. The API shows it in the `vxlanid_list` option. It is not used for traffic, which
+   * is routed by IP address.
+   */
   vni?: number;
-  /** Node-local predefined network (`host`, `bridge`, `none`): no addresses, no VIPs. */
+  /**
+   * True for Docker's predefined node-local networks (`host`, `bridge`, `none`), for which the cluster allocates no
+   * addresses or VIPs.
+   */
   predefined?: boolean;
 };
 

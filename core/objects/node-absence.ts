@@ -13,20 +13,29 @@ import type { Labels } from "./object-meta.ts";
 export const DOWN_AFTER_LABEL = "shoal.down-after";
 export const RESTART_HOLD_LABEL = "shoal.restart-hold";
 /**
- * How long tasks wait for a node whose agent is restarting, which takes about ten seconds. A host that reboots
- * announces that separately.
+ * How long the leader waits for a restarting agent before it reschedules the node's tasks. An agent restart takes about
+ * ten seconds. A host reboot is announced as a shutdown and does not get this wait.
  */
 export const RESTART_HOLD_MS_DEFAULT = 30_000;
-/** The same wait during an upgrade. It allows for a hanging binary, which is rolled back within two minutes. */
+/**
+ * How long the leader waits for an agent that is being upgraded before it reschedules the node's tasks. It allows for a
+ * new binary that hangs and is rolled back within two minutes.
+ */
 const UPGRADE_HOLD_MS_DEFAULT = 150_000;
 const ABSENCE_MS_MAX = 24 * 3_600_000;
 
-/** Workers with a `shoal.down-after` of at least this send infrequent heartbeats. */
+/** A worker whose `shoal.down-after` label is at least this long sends only one heartbeat a minute, to save traffic. */
 const QUIET_FROM_MS = 300_000;
-/** The timeout for infrequent heartbeats, in periods. It tolerates one missed heartbeat, but not two. */
+/**
+ * The heartbeat timeout, in heartbeat periods, for a worker that sends only one heartbeat a minute. It tolerates one
+ * missed heartbeat, but not two.
+ */
 const QUIET_MISSED_MAX = 2.5;
 
-/** Reports whether the node sends infrequent heartbeats. Managers never do, as they exchange Raft traffic anyway. */
+/**
+ * Reports whether the node sends only one heartbeat a minute to save traffic. Managers never do, because they exchange
+ * Raft traffic anyway.
+ */
 const isQuiet = (node: Pick<NodeObject, "spec" | "role">) =>
   node.role === "worker" && downAfterMs(node) >= QUIET_FROM_MS;
 
@@ -47,7 +56,10 @@ export function heartbeatTimeoutMs(
   return isQuiet(node) ? Math.max(expiryMs, HEARTBEAT_PERIOD_MS_MAX * QUIET_MISSED_MAX) : expiryMs;
 }
 
-/** Returns the node's `shoal.down-after`. The default of 0 marks it down as soon as it is unreachable. */
+/**
+ * Returns the duration in the node's `shoal.down-after` label. The default is 0, which marks the node down as soon as
+ * it is unreachable.
+ */
 export function downAfterMs({ spec }: Pick<NodeObject, "spec">): number {
   return durationOf(spec.Labels, DOWN_AFTER_LABEL) ?? 0;
 }
@@ -57,7 +69,10 @@ export function restartHoldMs({ spec }: Pick<NodeObject, "spec">, isUpgrade = fa
   return durationOf(spec.Labels, RESTART_HOLD_LABEL) ?? usualMs;
 }
 
-/** Validates these node labels. Returns an error message, or undefined if they are valid. */
+/**
+ * Validates the node labels `shoal.down-after` and `shoal.restart-hold`. Returns an error message, or undefined if they
+ * are valid.
+ */
 export function absenceProblem(labels: Labels): string | undefined {
   for (const label of [DOWN_AFTER_LABEL, RESTART_HOLD_LABEL]) {
     if (labels[label] === undefined || durationOf(labels, label) !== undefined) continue;

@@ -1,6 +1,6 @@
-/** Measures and describes the skew between a host's clock and the cluster's time. */
+/** Measures and describes the skew between a host's clock and the time on which the managers agree. */
 
-/** A smaller skew is ignored. */
+/** Clock skew smaller than this is ignored. */
 export const CLOCK_TOLERANCE_MS = 60_000;
 
 const UNITS = [
@@ -19,8 +19,9 @@ export function describeAhead(aheadMs: number): string | undefined {
 }
 
 /**
- * Returns the correction to a manager's cluster time: the offset on which a majority of managers agree, or else the
- * manager's own. `own` and `told` (the other managers' offsets) are relative to the time that it currently uses.
+ * Returns the correction that a manager must apply to the time it currently uses. `own` is the offset of its own clock
+ * from that time, and `told` has the offsets of the other managers' clocks. The result is the offset on which a
+ * majority of the managers agree, or `own` if there is no majority.
  */
 export function agreedAheadMs(own: number, told: readonly number[]): number {
   const votes = [own, ...told];

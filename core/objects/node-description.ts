@@ -1,5 +1,5 @@
 /**
- * Limits the size of a node's description. Every manager stores it and every planning round reads it, so one node with
+ * Limits the size of a node's description. Every manager stores it and every scheduler run reads it, so one node with
  * thousands of engine labels would slow down the whole cluster.
  *
  * An oversized description is truncated, because rejecting it would stop the node's containers. The longest list items
@@ -49,7 +49,7 @@ export function boundDescription(description: NodeDescription): NodeDescription 
   };
 }
 
-/** The space reserved for the `cut` message. */
+/** The number of bytes reserved for the description's `cut` field, which says what was omitted. */
 const CUT_BYTES = 512;
 
 /** Returns the shortest items that together fit in `room` bytes, in their original order. */

@@ -16,8 +16,8 @@ export type NodeAvailability = "active" | "pause" | "drain";
 export type NodeState = "unknown" | "down" | "ready" | "disconnected";
 
 /**
- * The node label that names a site: a location whose nodes share a WAN link. Nodes in a site share the images that they
- * pull (agent/images/DESIGN.md).
+ * The node label that names the node's site, which is a location whose nodes share a WAN link. Nodes in the same site
+ * fetch images from each other instead of each pulling them over that link (agent/images/DESIGN.md).
  */
 export const SITE_LABEL = "shoal.site";
 
@@ -48,7 +48,10 @@ export type NodeDescription = {
    * absent if that is unknown. Not in the Docker API.
    */
   behind?: string;
-  /** Set by the leader: the NAT forwards incoming traffic to this node, as the user declared with --advertise-addr. */
+  /**
+   * True if the node is behind a NAT that forwards incoming traffic to it, as the user declared with --advertise-addr.
+   * The leader sets this field.
+   */
   isLetThrough?: boolean;
   /** The object kinds added since 0.1.0 that the node supports (KNOWN_KINDS). Not in the Docker API. */
   knows?: string[];
@@ -56,17 +59,20 @@ export type NodeDescription = {
    * Describes a firewall problem that blocks traffic from other nodes, and its fix. Shown as the node's status message.
    */
   firewall?: string;
-  /** Present while its engine is down; the other fields are then the last known values. Not in the Docker API. */
+  /**
+   * Present while the node's Docker Engine is down. The other fields then hold the last known values. Not in the Docker
+   * API.
+   */
   engineOutage?: EngineOutage;
   /** Describes the list items that were dropped to limit the size (node-description.ts). Not in the Docker API. */
   cut?: string;
 };
 /**
- * The object kinds added since 0.1.0. A kind must not be proposed until all managers support it, or their states would
- * diverge.
+ * The kinds of store object added since version 0.1.0. An object of such a kind must not be created until all managers
+ * support the kind, or their states would diverge.
  */
 export const KNOWN_KINDS = ["stack"] as const;
-/** The maximum number of addresses that a node reports per family. */
+/** The maximum number of IPv4 addresses, and of IPv6 addresses, that a node reports. */
 export const ADDRESSES_MAX = 16;
 
 /** Identifies a certificate by the SHA-256 of its public key (`key`, base64) and the start of its validity (`atMs`). */
@@ -82,14 +88,15 @@ export type NodeEncryption = {
   keyIds: string[];
 };
 
-/** The highest node index that fits in a packet mark, where 0 means "no node". */
+/** The highest node index that can be encoded in a netfilter packet mark. In a mark, the index 0 means "no node". */
 export const MARKED_INDEX_MAX = 4_095;
-/** The highest node index. The default mesh pool has no more addresses than this either. */
+/** The highest node index. The default pool for the nodes' mesh addresses, a /16, would not allow more nodes either. */
 export const NODE_INDEX_MAX = 65_535;
 
 /**
- * Reports whether the node's index fits in a packet mark. If it does not, peers cannot route replies back through the
- * node, so it must use SNAT, and remote tasks see its address instead of the client's.
+ * Reports whether the node's index is small enough to be encoded in a netfilter packet mark. Peers use the mark to
+ * route replies back through the node that accepted a connection. A node with a higher index must use SNAT instead, so
+ * tasks on other nodes see its address instead of the client's.
  */
 export function isMarked({ index }: Pick<NodeObject, "index">): boolean {
   return index <= MARKED_INDEX_MAX;
@@ -97,7 +104,7 @@ export function isMarked({ index }: Pick<NodeObject, "index">): boolean {
 
 export type NodeObject = ObjectMeta & {
   spec: NodeSpec;
-  /** Absent until the node's first session. */
+  /** The details that the node reports about itself. Absent until the node first connects to the leader. */
   description?: NodeDescription;
   status: {
     state: NodeState;
@@ -106,15 +113,21 @@ export type NodeObject = ObjectMeta & {
   };
   /** The role in the node's certificate. It follows `spec.Role` once a promotion or demotion takes effect. */
   role: NodeRole;
-  /** Where peers reach this manager's RPC, `host:port`. Present while it is a raft member. */
+  /** The `host:port` at which other nodes reach this manager's RPC server. Present while the node is a Raft member. */
   managerAddr?: string;
-  /** For managers: the next data key (cluster.dataKeys.nextId), once this manager has stored it on disk. */
+  /**
+   * Managers only, during a rotation of the key that encrypts secrets: the ID of the new key
+   * (`cluster.dataKeys.nextId`), set once this manager has stored that key on disk.
+   */
   dataKeyId?: string;
-  /** The node's permanent, unique index, from 1. The mesh derives packet marks and return routes from it. */
+  /**
+   * The node's permanent, unique index, starting at 1. The overlay network derives the node's netfilter packet marks
+   * and return routes from it.
+   */
   index: number;
-  /** The node's /32 in the mesh pool, no prefix length. */
+  /** The node's own IP address in the overlay mesh, allocated from `cluster.meshPool`, without a prefix length. */
   meshAddress: string;
-  /** Underlay IPv4 address that carries VXLAN. */
+  /** The host's IPv4 address that sends and receives VXLAN traffic. */
   dataPathAddr: string;
   /** The latest certificate that the node presented in a session (core/ca/last-certificate.ts), if one is recorded. */
   certificate?: PresentedCertificate;
@@ -122,7 +135,10 @@ export type NodeObject = ObjectMeta & {
    * The feature level of the node's binary as of its last session (core/store/levels.ts). The default is FIRST_LEVEL.
    */
   level?: number;
-  /** Absent until the node has reported it, and for older versions that cannot encrypt. */
+  /**
+   * The node's key state for encrypted networks. Absent until the node has reported it, and for older versions that
+   * cannot encrypt.
+   */
   encryption?: NodeEncryption;
 };
 
@@ -131,7 +147,7 @@ export function mayServe(node: NodeObject | undefined): boolean {
   return node?.status.state === "ready" || node?.status.state === "unknown";
 }
 
-/** Source: SwarmKit, the status of a node after `docker swarm leave`. */
+/** The status message of a node after `docker swarm leave`. Source: SwarmKit. */
 export const NODE_LEFT_MESSAGE = STATUS_TEXTS.nodeLeft;
 
 /** Reports whether the node has left the cluster. It then has no certificate or containers, but is still listed. */

@@ -54,11 +54,16 @@ export type UpdateState =
 
 export type Service = ObjectMeta & {
   spec: ServiceSpec;
-  /** Index of the change that last set `spec`; tasks carry it. Set by apply. */
+  /**
+   * The Raft index of the last change to `spec`, set by the store. Each task records the specVersion from which it was
+   * created.
+   */
   specVersion: RaftIndex;
   previousSpec?: ServiceSpec;
   previousSpecVersion?: RaftIndex;
-  /** Written by the allocator. Absent until it has run for this specVersion. */
+  /**
+   * The service's allocated ports and virtual IPs. Absent until the allocator has processed the current `specVersion`.
+   */
   endpoint?: ServiceEndpoint;
   updateStatus?: {
     state: UpdateState;
@@ -73,12 +78,15 @@ export type Service = ObjectMeta & {
 };
 
 export type ServiceEndpoint = {
-  /** The specVersion for which this was allocated. */
+  /** The service's `specVersion` for which these ports and virtual IPs were allocated. */
   specVersion: RaftIndex;
   mode: "vip" | "dnsrr";
   /** Ports with PublishedPort, Protocol and PublishMode filled in. */
   ports: Required<Omit<PortConfig, "Name">>[];
-  /** One per overlay network in vip mode; addresses without prefix length, IPv6 where the network has it. */
+  /**
+   * The service's virtual IP on each overlay network, in `vip` mode only. Addresses have no prefix length, and
+   * `address6` is set if the network has IPv6.
+   */
   virtualIps: { networkId: NetworkId; address: string; address6?: string }[];
 };
 

@@ -7,7 +7,10 @@ export const STACK_LABEL = "com.docker.stack.namespace";
 /** The label with the ID of the stack that created an object. A stack removes only objects that carry its ID. */
 export const STACK_ID_LABEL = "shoal.stack.id";
 
-/** A secret or config that a revision refers to. Its data is stored only in the object with that name. */
+/**
+ * A secret or config that a stack revision refers to by name. Its data is not part of the revision, and is stored only
+ * in the secret or config object.
+ */
 export type StackData = { Name: string; Labels: Labels; Templating?: { Name: string } };
 /** A network in the shape of POST /networks/create. Only the fields that the store needs are typed. */
 export type StackNetwork = { Name: string; Labels: Labels } & Record<string, unknown>;
@@ -21,7 +24,7 @@ export type StackModel = {
   networks: StackNetwork[];
   secrets: StackData[];
   configs: StackData[];
-  /** The external objects, which must already exist. */
+  /** The names of the networks, secrets and configs that the stack declares as `external`, which must already exist. */
   externals: { networks: string[]; secrets: string[]; configs: string[] };
 };
 
@@ -46,7 +49,7 @@ export type Stack = ObjectMeta & {
 };
 
 export const REVISIONS_MAX = 10;
-/** The limit on a stack's revisions, in characters of JSON. Old revisions are dropped to stay below it. */
+/** The maximum total size of a stack's revisions, in characters of JSON. Old revisions are dropped to stay below it. */
 export const STACK_LENGTH_MAX = 2 * 1024 * 1024;
 
 /** Appends a revision, dropping the oldest ones if the count or size limit is exceeded. */

@@ -30,7 +30,10 @@ export function dependsOnText(dependencies: readonly Dependency[]): string {
   return dependencies.map(({ serviceName, condition }) => `${serviceName}:${condition}`).join(",");
 }
 
-/** Validates the label against the specs of all `others`. Returns an error message, or undefined if it is valid. */
+/**
+ * Validates the service's `shoal.depends-on` label against the specs of all other services. Returns an error message,
+ * or undefined if the label is valid.
+ */
 export function dependencyProblem(
   spec: ServiceSpec,
   others: readonly ServiceSpec[],
@@ -49,7 +52,10 @@ export function dependencyProblem(
   return `${circle.join(" waits for ")}, so none of them would ever start: remove one of these dependencies`;
 }
 
-/** Returns the reason why the dependency's condition can never hold for `spec`, or undefined if it can. */
+/**
+ * Returns the reason why the service with this `spec` can never meet the dependency's condition, or undefined if it
+ * can.
+ */
 export function whyUnsatisfiable({ condition }: Dependency, spec: ServiceSpec): string | undefined {
   const { Name: name } = spec;
   if (condition === "completed" && !isJob(spec)) {
@@ -80,7 +86,10 @@ function parse(text: string | undefined): Dependency[] | string {
   return `the label lists ${found.size} services, but the limit is ${DEPENDENCIES_MAX}`;
 }
 
-/** Finds a dependency cycle through `spec`. Returns the service names along it, starting and ending with its own. */
+/**
+ * Finds a dependency cycle that includes the service `spec`. Returns the service names along the cycle, starting and
+ * ending with that service, or undefined if there is no cycle.
+ */
 function findCycle(
   spec: ServiceSpec,
   byName: ReadonlyMap<string, ServiceSpec>,

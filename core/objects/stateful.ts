@@ -16,7 +16,10 @@ import type { Labels } from "./object-meta.ts";
 import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts";
 import type { Task } from "./task.ts";
 
-/** A slot's pinned node and addresses. They are kept, even without a task, until a user removes them. */
+/**
+ * The pinned node and the addresses of one slot of a stateful service. They are kept, even while the slot has no task,
+ * until a user removes them.
+ */
 export type SlotRecord = {
   /**
    * The node to which the slot is pinned (its "home"). If it is absent, the slot has been unpinned, and will be pinned
@@ -45,12 +48,15 @@ export function isStateful(spec: Pick<ServiceSpec, "Labels" | "Mode">): boolean 
   return spec.Labels?.[STATEFUL_LABEL] === "true" && spec.Mode.Replicated !== undefined;
 }
 
-/** Returns how long a pinned node may be down before its slots move elsewhere. The default is `Infinity`. */
+/**
+ * Returns how long a node may be down before the stateful slots pinned to it move to other nodes. The default is
+ * `Infinity`.
+ */
 export function replaceAfterMs(labels: Labels | undefined): number {
   return readReplaceAfter(labels?.[REPLACE_AFTER_LABEL]) ?? Number.POSITIVE_INFINITY;
 }
 
-/** Reports whether a new slot waits until all lower slots are running. */
+/** Reports whether a stateful service starts its slots in order, each once all lower-numbered slots are running. */
 export function isOrdered(labels: Labels | undefined): boolean {
   return labels?.[ORDER_LABEL] !== "parallel";
 }
@@ -65,9 +71,9 @@ export function slotNameOf(
 }
 
 /**
- * Returns the service's `slots` with one slot pinned to another node. Once they are stored, the slot's task stops and
- * the next one starts there with the same addresses. Without `nodeId`, the slot is unpinned, and is pinned again to the
- * next node that runs it.
+ * Returns a copy of the service's `slots` in which `slot` is pinned to `nodeId`. Once the copy is stored, the slot's
+ * task stops and its replacement starts on that node with the same addresses. If `nodeId` is undefined, the slot is
+ * unpinned, and will be pinned to the next node that runs it.
  */
 export function moveSlot(
   service: Service,
@@ -127,7 +133,10 @@ function shapeProblem(spec: ServiceSpec): string | undefined {
   return `label ${STATEFUL_LABEL}: the slot name ${longest} has ${longest.length} characters, but the limit is ${NAME_LENGTH_MAX}: choose a shorter service name`;
 }
 
-/** Returns an error message if a slot name and a service name would collide between `spec` and any of the `others`. */
+/**
+ * Returns an error message if the DNS name of a stateful slot (`<service>-<slot>`) would equal the name of another
+ * service. It checks `spec` against each of the `others`, in both directions.
+ */
 export function slotNameProblem(
   spec: ServiceSpec,
   others: readonly ServiceSpec[],

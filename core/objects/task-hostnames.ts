@@ -1,12 +1,15 @@
 /** The hostnames of a task's container, which its peers must be able to resolve. */
 import type { Task } from "./task.ts";
 
-/** Docker's short container ID, which is also the default hostname. */
+/** The length of Docker's short container ID, which is also a container's default hostname. */
 export const SHORT_ID_LENGTH = 12;
-/** Linux refuses a longer hostname, so such a container never runs. */
+/** The longest hostname that Linux accepts. A container with a longer hostname never runs. */
 const HOSTNAME_LENGTH_MAX = 64;
 
-/** Returns whether the node has to report this hostname: managers read all others from the spec. */
+/**
+ * Reports whether the node must include the container's hostname in the task's status. That is necessary only if the
+ * spec's hostname is a template; managers read a literal hostname from the spec.
+ */
 export function reportsHostname(task: Pick<Task, "spec">, hostname: string): boolean {
   return isTemplated(task) && hostname.length <= HOSTNAME_LENGTH_MAX;
 }

@@ -63,7 +63,7 @@ export type RestartPolicy = {
  * api/types/swarm/runtime.
  */
 export type PluginSpec = {
-  /** The plugin's name on the node. It defaults to `remote`. */
+  /** The plugin's name on the node. It defaults to the value of the `remote` field. */
   name?: string;
   remote: string;
   privileges?: { name: string; description?: string; value?: string[] }[];
@@ -73,7 +73,7 @@ export type PluginSpec = {
 };
 
 export type TaskSpec = {
-  /** For a plugin task, this holds only the image reference and the registry credentials. */
+  /** The container to run. For a plugin task, it holds only the image reference and the registry credentials. */
   ContainerSpec: ContainerSpec;
   PluginSpec?: PluginSpec;
   Resources?: {
@@ -81,7 +81,7 @@ export type TaskSpec = {
     Reservations?: { NanoCPUs?: number; MemoryBytes?: number; GenericResources?: unknown[] };
     /** The swap allowed in addition to MemoryBytes; -1 means unlimited. Source: Docker Engine API 1.52. */
     SwapBytes?: number;
-    /** From 0 to 100, or -1 for the host's setting. */
+    /** The container's memory swappiness, from 0 to 100, or -1 to use the host's setting. */
     MemorySwappiness?: number;
   };
   RestartPolicy?: RestartPolicy;
@@ -91,7 +91,10 @@ export type TaskSpec = {
     MaxReplicas?: number;
     Platforms?: { Architecture?: string; OS?: string }[];
   };
-  /** `Target` is a network ID, because the API layer resolves names. */
+  /**
+   * The networks to attach to. `Target` is always a network ID, because the API layer resolves names before storing the
+   * spec.
+   */
   Networks?: { Target: string; Aliases?: string[]; DriverOpts?: Record<string, string> }[];
   LogDriver?: LogDriver;
   ForceUpdate?: number;
@@ -105,7 +108,10 @@ export function logDriverOf(task: Pick<Task, "spec" | "logDriver">): LogDriver |
   return task.spec.LogDriver ?? task.logDriver;
 }
 
-/** Order of the states; a status only moves forward. Source: SwarmKit api/types.proto TaskState. */
+/**
+ * The order of the task states. A task's state only ever moves to a higher number. Source: SwarmKit api/types.proto,
+ * TaskState.
+ */
 export const TASK_STATE_ORDER = {
   new: 0,
   pending: 64,
@@ -134,7 +140,10 @@ export function isTaskDead(state: TaskState): boolean {
   return TASK_STATE_ORDER[state] > TASK_STATE_ORDER.running;
 }
 
-/** Reports whether the task's process runs. During an engine outage, an exited task is `running` for a while longer. */
+/**
+ * Reports whether the task's process is running. The state alone is not enough: during a Docker Engine outage, a task
+ * whose process has exited stays in the state `running` with `hasExited` set.
+ */
 export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
   return status.state === "running" && status.hasExited !== true;
 }
@@ -146,19 +155,31 @@ export type TaskStatus = {
   message: string;
   err?: string;
   container?: { id: string; pid: number; exitCode: number };
-  /** In state `running`: the process has exited and the engine has not reported how. The task gets no traffic. */
+  /**
+   * True if the task is still in the state `running`, but its process has exited and the Docker Engine has not reported
+   * the exit status yet. The task gets no traffic.
+   */
   hasExited?: boolean;
-  /** In state `failed`: the kernel killed a process of the container for lack of memory. */
+  /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
-  /** Host-mode ports as the engine bound them. */
+  /** The task's host-mode ports, with the host port numbers that the Docker Engine actually bound. */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: "host" }[];
-  /** The container's hostname, when the spec has it as a template: only the node expands templates. */
+  /**
+   * The container's actual hostname. It is reported only if the spec's hostname is a template, because only the node
+   * expands templates.
+   */
   hostname?: string;
-  /** The container runs without a health check, and the task is `starting` only because it does not listen yet. */
+  /**
+   * True if the container is running, has no health check, and is still `starting` only because it is not listening on
+   * its ports yet.
+   */
   isAwaitingPorts?: true;
-  /** The node's observations so far of the ports on which the task is expected to listen. */
+  /** For each port on which the task is expected to listen, whether the node has found it open so far. */
   portsSeen?: PortSeen[];
-  /** Set if the node restarted the task itself while no manager was reachable: how often, and when it last did. */
+  /**
+   * Set if the node restarted the task by itself while no manager was reachable. `count` is the number of such
+   * restarts, and `atMs` is the time of the last one.
+   */
   startedAgain?: {
     count: number;
     atMs: UnixMs /** The reason why the task had exited. */;
@@ -166,47 +187,61 @@ export type TaskStatus = {
   };
 };
 
-/** `port` is, for example, `80/tcp`, or `any`. A port counts as closed only once it has stayed closed for a while. */
+/**
+ * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. `isOpen` is
+ * false only once the port has stayed closed for a while.
+ */
 export type PortSeen = { port: string; isOpen: boolean };
 
 export type TaskNetwork = {
   networkId: NetworkId;
   /** Address without prefix length; absent for node-local networks (host, bridge). */
   address?: string;
-  /** Present on overlay networks with IPv6. */
+  /** The task's IPv6 address, on overlay networks that have IPv6. */
   address6?: string;
   aliases: string[];
 };
 
 export type Task = ObjectMeta & {
   serviceId: ServiceId;
-  /** Copied from the service, so that the task keeps its name after the service is removed. */
+  /** The service's name, copied so that the task keeps its name after the service is removed. */
   serviceName: string;
   serviceLabels: Labels;
   /**
-   * The slot number, from 1, or 0 for global services and jobs. Users see a job's slots numbered from 0 (`shownSlot`).
+   * The slot number, starting at 1. It is 0 for tasks of global services and global jobs. Users see a replicated job's
+   * slots numbered from 0 (`shownSlot`).
    */
   slot: number;
-  /** Absent until scheduled. */
+  /** The node that runs the task. Absent until the task is scheduled. */
   nodeId?: NodeId;
   spec: TaskSpec;
   /** The service's specVersion when the task was created. */
   specVersion: RaftIndex;
   desiredState: DesiredState;
   status: TaskStatus;
-  /** Written by the allocator; absent while state is `new`. */
+  /** The task's networks and addresses, set by the allocator. Absent while the task's state is `new`. */
   networks?: TaskNetwork[];
-  /** The service's ports at the time, with published ports filled in. */
+  /**
+   * A copy of the service's ports from when the task's addresses were allocated, with the published ports filled in.
+   */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: string }[];
-  /** Restart delay: the orchestrator sets desiredState to `running` from this time on. */
+  /**
+   * The end of the task's restart delay. The orchestrator sets `desiredState` to `running` no earlier than this time.
+   */
   startAfterMs?: UnixMs;
-  /** The task in the same slot that keeps running until this one is prepared (orchestrator/prepared-update.ts). */
+  /**
+   * In a stop-first update: the old task in the same slot, which keeps running until this task has pulled its image and
+   * is ready to start (orchestrator/prepared-update.ts).
+   */
   replaces?: TaskId;
-  /** Set if the task was created because its slot had to leave a node: that node, and the reason. */
+  /**
+   * Set if this task replaces a task that had to leave its node, for example because of a drain. It gives that node and
+   * the reason.
+   */
   movedFrom?: { nodeId: NodeId; why: string };
   /** The cluster's default log driver at creation, if the service specifies none. Source: SwarmKit, NewTask. */
   logDriver?: LogDriver;
-  /** Jobs only: which run of the job it belongs to. Source: SwarmKit, JobIteration. */
+  /** Jobs only: the number of the job run to which this task belongs. Source: SwarmKit, JobIteration. */
   jobIteration?: number;
   /** The generic resources assigned to the task. The scheduler sets them together with `nodeId`. */
   genericResources?: GenericResource[];
@@ -215,14 +250,20 @@ export type Task = ObjectMeta & {
    * nodes, since the retained task history may be too short for that.
    */
   recentFailures?: { taskId: TaskId; nodeId: NodeId; atMs: UnixMs }[];
-  /** The ports on which earlier tasks did or did not listen. They determine how long the node waits for this task. */
+  /**
+   * The ports on which earlier tasks in this slot were or were not found listening. The node uses them to decide how
+   * long to wait for this task to listen.
+   */
   portsSeenBefore?: PortSeen[];
   /**
    * Replaces `createdAtMs` for ordering tasks within a slot, if a clock change would otherwise sort this task before
    * its predecessors. Older managers use only `createdAtMs`.
    */
   orderMs?: UnixMs;
-  /** When it was first seen running, by its node's clock; recorded while its service is being updated. */
+  /**
+   * When the task was first seen running, by its node's clock. It is recorded only while the task's service is being
+   * updated.
+   */
   runningAtMs?: UnixMs;
 };
 
@@ -232,7 +273,9 @@ export function shownSlot(task: Pick<Task, "slot" | "jobIteration">): number | u
   return task.jobIteration === undefined ? task.slot : task.slot - 1;
 }
 
-/** `<service>.<slot>.<task id>`, or the node id in place of the slot for global services. */
+/**
+ * Returns the task's name, `<service>.<slot>.<task id>`. For global services, the node ID takes the place of the slot.
+ */
 export function taskName(
   task: Pick<Task, "id" | "serviceName" | "slot" | "nodeId" | "jobIteration">,
 ): string {

@@ -15,14 +15,20 @@ import { isStateful } from "./stateful.ts";
 export const WHEN_SILENT_LABEL = "shoal.when-silent";
 const STOP_MS_MIN = 10_000;
 const STOP_MS_MAX = 24 * 3_600_000;
-/** How much longer the managers wait than the node, because the node may have noticed the disconnection later. */
+/**
+ * With `shoal.when-silent=stop:<duration>`, the managers wait this much longer than the duration before they start
+ * replacements, because the node may have noticed the disconnection later than they did.
+ */
 const STOP_MARGIN_MS = 15_000;
 
 export function staysOnDisconnect(labels: Labels | undefined): boolean {
   return labels?.[WHEN_SILENT_LABEL] === "stay";
 }
 
-/** Returns how long the tasks keep running without a manager, or undefined if they run indefinitely. */
+/**
+ * Returns the duration in `shoal.when-silent=stop:<duration>`, after which a node that cannot reach a manager stops the
+ * service's tasks. Returns undefined if the tasks keep running indefinitely.
+ */
 export function stopsAfterMs(labels: Labels | undefined): number | undefined {
   const duration = /^stop:(.*)$/.exec(labels?.[WHEN_SILENT_LABEL] ?? "")?.[1];
   const ms = duration === undefined ? undefined : parseGoDurationMs(duration);
@@ -35,7 +41,7 @@ export function replacedAfterMs(labels: Labels | undefined): number {
   return ms === undefined ? 0 : ms + STOP_MARGIN_MS;
 }
 
-/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
+/** Validates the `shoal.when-silent` label. Returns an error message, or undefined if the label is valid or absent. */
 export function whenSilentProblem(spec: ServiceSpec): string | undefined {
   const { Labels: labels } = spec;
   const text = labels?.[WHEN_SILENT_LABEL];

@@ -25,21 +25,27 @@ import { diedByItself, mayRestart } from "../placement/may-restart.ts";
 import { type Slot, activeTasksIn } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
-/** If a successor is still unscheduled after this long, the next slot may move. */
+/** How long a drain waits for a replacement task to be scheduled before it moves the service's next slot. */
 export const PLACE_WAIT_MS = 60_000;
 
 export type Moves = {
   /** The tasks on drained nodes that keep running for now. */
   staying: Set<TaskId>;
-  /** The staying tasks for which this plan creates a successor. */
+  /** The tasks in `staying` for which a replacement is created now. */
   followed: Set<TaskId>;
-  /** The `followed` tasks that stop as soon as their successor is prepared (stop-first). */
+  /**
+   * The tasks in `followed` that stop as soon as their replacement is ready to start, instead of once it is running
+   * (stop-first order).
+   */
   relieved: Set<TaskId>;
-  /** The keys of the slots that are moving, including those that start to move in this plan. */
+  /** The keys of the slots that are being moved off a drained node, including slots whose move starts now. */
   moving: Set<string>;
 };
 
-/** Decides which tasks on drained nodes may leave now. `slots` are the occupied slots that the service keeps. */
+/**
+ * Decides which of the service's tasks on drained nodes are moved now and which keep running for the moment. `slots`
+ * are the service's slots that have tasks and are not being scaled away.
+ */
 export function planMoves(draft: PlanDraft, service: Service, slots: readonly Slot[]): Moves {
   const moves: Moves = {
     staying: new Set(),
@@ -60,7 +66,8 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   };
   for (const slot of slots) {
     const wanted = activeTasksIn(draft, slot);
-    // A task that is not running serves no traffic, so it leaves immediately and is not considered here.
+    // Only running tasks are moved gradually. A task that is not running serves no traffic, so it is replaced
+    // immediately elsewhere.
     const leaving = wanted.filter(
       (task) => task.status.state === "running" && lossOf(draft.view, task) === "node-drained",
     );
@@ -68,7 +75,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
     if (newcomer !== undefined && isMoving(draft, service, slot, newcomer)) {
       moves.moving.add(slot.key);
     }
-    // Ignore a successor that has lost its own node, because it will be replaced.
+    // Ignore a replacement task that is itself dead or on a lost or drained node, because it will be replaced too.
     const newest = wanted.findLast((task) => lossOf(draft.view, task) === undefined);
     if (leaving.length === 0 || newest?.status.state === "running") continue;
     const hasSuccessor = leaving.some((task) => mayRestart(policy, task, slot.tasks));
@@ -85,13 +92,15 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   }
   const { Parallelism = 1, Order } = service.spec.UpdateConfig ?? {};
   for (const { slot, leaving, isRetry } of waiting) {
-    // A slot that was already moving keeps its turn, even if its successor was lost.
+    // A slot whose move has already begun may continue regardless of the parallelism limit, even if its replacement
+    // task was lost.
     const isTurn = isRetry || moves.moving.has(slot.key) || moves.moving.size < Parallelism;
     if (!isTurn && Parallelism !== 0) continue;
     if (!isRetry) moves.moving.add(slot.key);
     for (const task of leaving) {
       const isRelieved = Order !== "start-first";
-      // Do not wait if the task is outdated: its update cannot be scheduled, so this successor could not be either.
+      // Keep the old task running until its replacement is ready, unless the old task is outdated. In that case the
+      // service's update cannot be scheduled, so the replacement could not be scheduled either.
       const canWait =
         leaving.length === 1 && !isOutdated(task) && canPrepareSuccessor(draft, service);
       if (isRelieved && !canWait) {
@@ -106,8 +115,9 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
 }
 
 /**
- * Reports whether the successors of these tasks have used up the restart policy's attempts. The old tasks then stay
- * where they are, because further successors would be created in a tight loop.
+ * Reports whether the replacements for the `leaving` tasks, which are on drained nodes, have used up the restart
+ * policy's attempts. The old tasks then keep running on the drained nodes, because further replacements would be
+ * created in a tight loop.
  */
 function hasExhaustedRestarts(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
   const after = slot.tasks.slice(1 + slot.tasks.findLastIndex((task) => leaving.includes(task)));
@@ -128,7 +138,8 @@ function shouldStopFor(
   const isPrepared = leaving.some(
     (old) =>
       isPreparedFor(newest, old) &&
-      // An update whose new task cannot be scheduled does not stop the old one.
+      // An unschedulable replacement also stops the old task, unless it belongs to an update: a bad new spec must not
+      // take the service down.
       (isReadyFor(draft, newest) || (isUnschedulable(newest) && !isOutdated(old))),
   );
   return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
@@ -139,7 +150,10 @@ function isUnschedulable({ status }: Task): boolean {
   return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }
 
-/** Reports whether the slot's up-to-date task has been unscheduled for longer than PLACE_WAIT_MS. */
+/**
+ * Reports whether the slot's newest task has the current spec and has been waiting for a node for longer than
+ * PLACE_WAIT_MS.
+ */
 function isStuckUnscheduled(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const newest = activeTasksIn(draft, slot).at(-1);
   return (
@@ -161,7 +175,10 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
     : !isOver(draft, newest.createdAtMs, PLACE_WAIT_MS);
 }
 
-/** Reports whether the wait has elapsed. If it has not and is finite, schedules a wake-up for its end. */
+/**
+ * Reports whether `waitMs` has elapsed since `sinceMs`. If not, it requests another orchestrator run for the end of the
+ * wait, unless the wait is infinite.
+ */
 function isOver(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
   const atMs = endOfWait(draft, sinceMs, waitMs);
   if (draft.nowMs >= atMs) return true;

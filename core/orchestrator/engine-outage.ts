@@ -1,4 +1,7 @@
-/** Selects the unstarted tasks that leave a node whose engine is down, so that another node can run them. */
+/**
+ * Selects the tasks to move away from a node whose Docker Engine is down. Only tasks that are not running yet are
+ * moved.
+ */
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
@@ -7,12 +10,21 @@ import { endOfWait, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
 import { shouldRun } from "../placement/slot.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 
-/** An ordinary restart of the engine takes less than this, and moves nothing. */
+/**
+ * How long a node's Docker Engine must be down before its unstarted tasks are moved to other nodes. An ordinary engine
+ * restart takes less time, so it moves no tasks.
+ */
 export const STRANDED_AFTER_MS = 5_000;
-/** A starting task may have a running container, which only lacks the engine's health check to become ready. */
+/**
+ * The longer wait for tasks in the state `starting`. Their container may already be running and lack only the result of
+ * its health check, which needs the engine.
+ */
 export const STARTING_STRANDED_AFTER_MS = 60_000;
 
-/** Returns the node's tasks to shut down now. Tasks that could not be replaced elsewhere wait for the engine. */
+/**
+ * Returns the unstarted tasks to shut down now because the node's Docker Engine is down. Tasks that cannot be replaced
+ * on another node are not returned; they wait for the engine to recover.
+ */
 export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   if (!engineOutageOf(node) || !mayServe(node)) return [];
   const { view, nowMs } = draft;
@@ -28,7 +40,7 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   });
   return stranded.filter(({ status }) => {
     const waitMs = status.state === "starting" ? STARTING_STRANDED_AFTER_MS : STRANDED_AFTER_MS;
-    // The node object changed when the outage began, or later.
+    // The start of the outage is not stored. `node.updatedAtMs` is a safe substitute, because it is never earlier.
     const dueMs = endOfWait(draft, node.updatedAtMs, waitMs);
     if (nowMs < dueMs) wakeAt(draft, dueMs);
     return nowMs >= dueMs;

@@ -76,12 +76,13 @@ function planReplicatedJob(
     const isActive = slot.tasks.length > 0 && settleSlot(draft, service, slot);
     if (isActive || isVacating(draft, service, slot)) active.add(slot.number);
   }
-  // The API enforces this limit, but older versions did not.
+  // Cap the number of tasks. The API enforces this limit, but a job created by an older version may exceed it.
   const slotMax = Math.min(totalCount, TASKS_OF_SERVICE_MAX);
   for (let number = 1; number <= slotMax; number += 1) {
     const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
     if (slot.tasks.length > 0) continue;
-    // The slot may already count as active, in which case its new task waits until the old one has stopped.
+    // The slot may already be in `active` because a task of the previous run is still stopping in it. The new task then
+    // waits until that task has stopped.
     active.add(number);
     if (active.size > concurrentMax) break;
     createTask(draft, { service, slot });
@@ -123,12 +124,13 @@ function slotsOfRun(draft: PlanDraft, service: Service): Slot[] {
 }
 
 /**
- * Reconciles an occupied slot: stops tasks made redundant by a completion, replaces lost tasks, and releases held ones.
- * Returns true if the slot is still active.
+ * Reconciles a job slot that has tasks. It stops the remaining tasks once one has completed, replaces lost tasks, and
+ * starts tasks whose restart delay has passed. Returns true if the slot still has a task to run.
  */
 function settleSlot(draft: PlanDraft, service: Service, slot: Slot): boolean {
   if (slot.tasks.some((task) => task.status.state === "complete")) {
-    // A task on a node that was down may complete after its replacement was created.
+    // The slot is done, so stop its other tasks. They can exist because a task on a down node may complete after its
+    // replacement was created.
     for (const task of slot.tasks) if (isUnfinished(task)) end(draft, task);
     return false;
   }
@@ -138,7 +140,10 @@ function settleSlot(draft: PlanDraft, service: Service, slot: Slot): boolean {
   return activeTasksIn(draft, slot).length > 0;
 }
 
-/** Stops all but the most advanced task in a slot. Duplicates arise when a plan is proposed twice. */
+/**
+ * Stops all tasks in a slot except the one in the most advanced state. Duplicates arise when the same changes are
+ * proposed twice.
+ */
 function stopDuplicates(draft: PlanDraft, slot: Slot): void {
   const [, ...rest] = activeTasksIn(draft, slot).sort(
     (a, b) =>
@@ -147,7 +152,10 @@ function stopDuplicates(draft: PlanDraft, slot: Slot): void {
   for (const task of rest) end(draft, task);
 }
 
-/** Reports whether a task of the previous run may still be running in the slot. It waits at most `stopWaitMs`. */
+/**
+ * Reports whether a task from the job's previous run may still be running in the slot. It returns false once
+ * `stopWaitMs` has passed since the new run began.
+ */
 function isVacating(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const sinceMs = service.jobStatus?.lastExecutionAtMs ?? 0;
   const leaving = slot.leaving.filter((task) => mayStillRun(draft.view, task));

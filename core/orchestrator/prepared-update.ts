@@ -19,12 +19,18 @@ import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 
-/** Reports whether the service's tasks may keep running until their successors are prepared. */
+/**
+ * Reports whether a stop-first update may keep the service's old tasks running until their replacements have pulled the
+ * image and are ready to start.
+ */
 export function canPrepareSuccessor(draft: PlanDraft, service: Service): boolean {
   return !isStateful(service.spec) && clusterLevel(draft.view) >= PREPARED_UPDATES_LEVEL;
 }
 
-/** Returns the outdated task that keeps running while its successor is prepared, or undefined if all stop first. */
+/**
+ * Returns the outdated task that keeps running while its replacement pulls the new image, or undefined if all outdated
+ * tasks must stop first.
+ */
 export function servingUntilPrepared(
   draft: PlanDraft,
   service: Service,
@@ -42,7 +48,10 @@ export function servingUntilPrepared(
   );
 }
 
-/** Reports whether `newcomer` is being prepared to replace `old`. */
+/**
+ * Reports whether `newcomer` was created to replace `old`, and is only being prepared (image pull) while `old` keeps
+ * running.
+ */
 export function isPreparedFor(newcomer: Task | undefined, old: Task | undefined): boolean {
   return (
     newcomer !== undefined && newcomer.desiredState === "ready" && newcomer.replaces === old?.id
@@ -52,11 +61,15 @@ export function isPreparedFor(newcomer: Task | undefined, old: Task | undefined)
 /** Reports whether the task could start as soon as its predecessor has stopped. */
 export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task): boolean {
   const isPrepared = taskStateAtLeast(status.state, "ready") && !isTaskDead(status.state);
-  // After a failure, the restart delay must pass too. releaseHeldTasks schedules the wake-up for that.
+  // A task that replaces a failed one must also wait for its restart delay. releaseHeldTasks schedules the wake-up for
+  // the end of that delay.
   return isPrepared && startAfterMs <= draft.nowMs;
 }
 
-/** Stops the old task once its successor is prepared or is blocked by it. Returns true if it did. */
+/**
+ * Stops `old` once its replacement `newcomer` is ready to start, or cannot get a node or an address while `old` exists.
+ * Returns true if it stopped `old`.
+ */
 export function stopIfSuperseded(draft: PlanDraft, newcomer: Task, old: Task): boolean {
   const { state, err } = newcomer.status;
   const hasNoAddress = state === "new" && err !== undefined;

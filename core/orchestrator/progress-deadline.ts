@@ -11,7 +11,10 @@ export const PROGRESS_DEADLINE_LABEL = "shoal.update.progress-deadline";
 /** The default deadline. The health check's start period and the stop grace period are added to it. */
 export const PROGRESS_DEADLINE_DEFAULT_MS = 10 * 60_000;
 
-/** Parses the label's value into milliseconds. Returns `Infinity` for no deadline, and undefined if it is invalid. */
+/**
+ * Parses the value of the progress deadline label into milliseconds. Returns `Infinity` for no deadline, and undefined
+ * if the value is invalid.
+ */
 export function parseProgressDeadline(text: string): number | undefined {
   const value = text.trim();
   if (value === "none") return Number.POSITIVE_INFINITY;
@@ -19,7 +22,7 @@ export function parseProgressDeadline(text: string): number | undefined {
   return ms === 0 ? Number.POSITIVE_INFINITY : ms;
 }
 
-/** Validates the label. Returns an error message, or undefined if it is valid or absent. */
+/** Validates the progress deadline label. Returns an error message, or undefined if the label is valid or absent. */
 export function progressDeadlineProblem(spec: Pick<ServiceSpec, "Labels">): string | undefined {
   const text = spec.Labels?.[PROGRESS_DEADLINE_LABEL];
   if (text === undefined || parseProgressDeadline(text) !== undefined) return undefined;

@@ -41,7 +41,10 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
  */
 export const ORPHAN_AFTER_MS = 24 * 3_600_000;
 const HISTORY_LIMIT_DEFAULT = 5;
-/** During an update, a slot keeps its current task, the newest dead task of that version, and one older task. */
+/**
+ * The minimum number of tasks retained per slot during an update: the current task, the newest dead task with the same
+ * spec version, and one older task.
+ */
 const HISTORY_DURING_UPDATE_MIN = 3;
 
 export const planReaping: Planner = (input) => {
@@ -98,7 +101,8 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (staysOnDisconnect(service?.spec.Labels)) return undefined;
   const isHome = service && pinnedNodeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
   if (isHome) return undefined;
-  // `updatedAtMs` is no earlier than the time at which the node was marked down.
+  // The time at which the node was marked down is not stored. `updatedAtMs` is a safe substitute, because it is never
+  // earlier.
   const orphanAtMs = node.updatedAtMs + ORPHAN_AFTER_MS;
   if (draft.nowMs >= orphanAtMs) return "its node has been down for 24 hours";
   wakeAt(draft, orphanAtMs);
@@ -139,8 +143,9 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
 }
 
 /**
- * Orders a slot's tasks, given in creation order, by end time: a task may outlive its failed start-first successors.
- * The failures that count towards MaxAttempts come last, since pruning one would allow another attempt.
+ * Sorts a slot's tasks, given in creation order, into the order in which their history is deleted. They are sorted by
+ * end time, because an old task can outlive the failed tasks that were meant to replace it in a start-first update. The
+ * failures that count towards MaxAttempts come last, because deleting one would allow another restart attempt.
  */
 function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): Task[] {
   const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
@@ -152,13 +157,19 @@ function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): T
   );
 }
 
-/** Returns a scheduled task to keep for a service with dependencies. It shows that the service has already started. */
+/**
+ * For a service with `shoal.depends-on`, returns one scheduled task that must not be deleted. That task proves that the
+ * service has already started, so the service does not wait for its dependencies again.
+ */
 function startOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (dependenciesOf(service?.spec.Labels).length === 0) return undefined;
   return tasks.findLast((task) => shouldRun(task) && isPlaced(task)) ?? tasks.findLast(isPlaced);
 }
 
-/** Returns the first task of the current update that exited. The update's delay and monitor period count from it. */
+/**
+ * Returns the first task of the current update that exited by itself. It must not be deleted, because the update's
+ * delay and monitor period are measured from it.
+ */
 function attemptOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (!service || !isUpdateActive(service)) return undefined;
   const startedAtMs = service.updateStatus?.startedAtMs ?? 0;
@@ -175,7 +186,8 @@ function limitOf(view: ClusterView, serviceId: string, wantedCount: number): num
   const isUpdating = service !== undefined && isUpdateActive(service);
   return Math.max(
     limit,
-    // During an update, the old task may keep running while its successor uses up the attempts.
+    // Keep MaxAttempts dead tasks in addition to the live ones. During an update, the old task may still be running
+    // while its replacements use up the attempts.
     attemptsMax > 0 ? attemptsMax + Math.max(1, wantedCount) : 0,
     isUpdating ? HISTORY_DURING_UPDATE_MIN : 0,
   );

@@ -43,7 +43,7 @@ export const planReplicated: Planner = (input) => {
   for (const service of input.view.services()) {
     const replicas = replicasOf(service.spec);
     if (replicas === undefined) continue;
-    // The API enforces this limit, but older versions did not.
+    // Cap the number of tasks. The API enforces this limit, but a service created by an older version may exceed it.
     planService(draft, service, Math.min(replicas, TASKS_OF_SERVICE_MAX));
   }
   return closeDraft(draft);
@@ -66,7 +66,8 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   }
   const touched = new Set<string>();
   const restless = hasHomes ? kept : kept.filter((slot) => !isQuiet(draft.view, service, slot));
-  // Stateful slots cannot move, so waiting for their successors would only delay the drain.
+  // Skip the gradual move off drained nodes for stateful services. Their slots are pinned, so waiting for replacements
+  // would only delay the drain.
   const moves = hasHomes ? undefined : planMoves(draft, service, restless);
   for (const slot of restless) {
     if (planSlotRestart(draft, service, slot, moves)) touched.add(slot.key);
@@ -101,7 +102,8 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
   const byNumber = new Map(slots.map((slot) => [slot.number, slot]));
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
   const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
-  // Ordered services start one slot at a time, so they do not draw on the plan's budget of new tasks.
+  // A stateful service that starts its slots in order creates one task at a time, so it does not count against the
+  // limit on new tasks per orchestrator run.
   let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, Math.max(0, allMissing));
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
@@ -111,7 +113,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
       continue;
     }
     missing -= 1;
-    // A slot that is already pinned has run before, so it does not wait for lower slots.
+    // A slot with a stored record has run before, so it does not wait for the lower-numbered slots to be running.
     if (isHeld && service.slots?.[number] === undefined) continue;
     createTask(draft, { service, slot });
     isHeld ||= isInTurn;

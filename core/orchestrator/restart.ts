@@ -33,8 +33,8 @@ import { isTaskDirty } from "../placement/task-dirty.ts";
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";
 
 /**
- * Returns the reason why the task must be replaced, or undefined if it can stay. Tasks stay on nodes in an unknown
- * state, and on a down node to which their slot is pinned (`stateful`).
+ * Returns the reason why the task must be replaced, or undefined if it can stay. A task stays if its node's state is
+ * unknown, or if its node is down and its stateful slot is pinned to that node.
  */
 export function lossOf(
   view: ClusterView,
@@ -52,7 +52,8 @@ export function lossOf(
       const isWaitedFor = homeId === node.id || mayStay;
       if (!isWaitedFor) return "node-lost";
     } else if (node.spec.Availability === "drain") return "node-drained";
-    // A replacement could only be placed on another node, which the label forbids.
+    // With `shoal.when-silent=stay`, do not replace a task while its node's engine is down. The replacement could only
+    // run on another node, which that label forbids.
     const isHeld = engineOutageOf(node) && node.spec.Availability !== "drain";
     if (isHeld && staysOnDisconnect(view.service(task.serviceId)?.spec.Labels)) return undefined;
   }
@@ -89,9 +90,10 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
 }
 
 /**
- * Replaces the lost tasks of an occupied slot, and stops them unless they are merely disconnected. `moves` paces tasks
- * on drained nodes, which otherwise count as lost immediately. Returns true if it created a task. If the restart policy
- * allows no successor, the slot stays stopped (`isStopped`) until an update revives it.
+ * Replaces a slot's tasks that have exited or lost their node, and stops them, unless their node is merely down and may
+ * return. Tasks on drained nodes are replaced immediately, unless `moves` lists them as staying for now. Returns true
+ * if a task was created. If the restart policy allows no replacement, the slot stays stopped (`isStopped`) until the
+ * service is updated.
  */
 export function planSlotRestart(
   draft: PlanDraft,
@@ -105,19 +107,21 @@ export function planSlotRestart(
   const lost = wanted.filter((task) => {
     if (moves?.staying.has(task.id)) return false;
     const loss = lossOf(view, task, slot.stateful);
-    // A task waiting for its restart delay is prepared early and may be rejected early (no such image). Replacing it
-    // before its start time would cause a tight loop.
+    // A task is prepared during its restart delay, so it can be rejected (for example, no such image) before the delay
+    // ends. Replace it only after the delay, to avoid a tight loop.
     if (loss !== "dead" || (task.startAfterMs ?? 0) <= nowMs) return loss !== undefined;
     wakeAt(draft, task.startAfterMs ?? 0);
     return false;
   });
   const kept = wanted.filter((task) => !lost.includes(task));
   for (const task of lost) updateTask(draft, task, { desiredState: "shutdown" });
-  // Treat the task that was meant to run as the newest, whatever the creation timestamps say.
+  // Choose the task whose exit the restart policy is applied to. A lost task that was meant to be running takes
+  // precedence, even if another task has a later creation time.
   const newest = wanted.length > 0 ? lost.at(-1) : lastTaskIn(view, slot);
   const last = newest ?? kept.findLast(isFollowed);
   if (last === undefined) return false;
-  // A failed new task of a start-first update is retried while the old task keeps running.
+  // Create a replacement if the slot has no other task that stays, or if the lost task was the new task of a
+  // start-first update and only outdated tasks remain.
   const isNeeded =
     kept.every(isFollowed) ||
     (!isTaskDirty(view, service, last) && kept.every((task) => isTaskDirty(view, service, task)));
@@ -136,7 +140,8 @@ export function planSlotRestart(
 }
 
 /**
- * Reports whether the slot has no task to run, apart from disconnected ones, and the restart policy allows no other.
+ * Reports whether the restart policy has stopped the slot for good: it has no task that should run (not counting tasks
+ * on down nodes), and the policy allows no replacement.
  */
 export function isStopped(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const last = lastTaskIn(draft.view, slot);

@@ -1,11 +1,14 @@
-/** Checks whether a rollback is still possible: objects that the previous spec used may be gone or taken. */
+/**
+ * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
+ * removed, and another service may have taken one of its ports.
+ */
 import type { Service, ServiceSpec } from "../objects/service.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
- * Returns the reason why `apply` would reject the service with this spec, or undefined if it would accept it. Without
- * this check, the rejected rollback would be planned again forever.
+ * Returns the reason why the store would reject the service with this spec, or undefined if it would accept it. Without
+ * this check, the orchestrator would propose the rejected rollback again and again.
  */
 export function rollbackObstacle(
   view: ClusterView,

@@ -62,17 +62,21 @@ export function nextRunAtMs(
   return nextRunAfter(service.spec, sinceMs);
 }
 
-/** Returns the time of the task's last activity. For a dead task that is its exit, which may be reported much later. */
+/**
+ * Returns when the task was last active. For a dead task this is its exit time, not the time at which the exit was
+ * reported, which may be much later.
+ */
 function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
   if (!isTaskDead(status.state)) return updatedAtMs;
   const endMs = Math.max(status.atMs, status.startedAgain?.atMs ?? 0);
-  // `endMs` comes from the node's clock, which may be behind.
+  // `endMs` comes from the node's clock, which may be behind, so add the tolerated skew.
   return Math.min(updatedAtMs, endMs + CLOCK_SKEW_MS_MAX);
 }
 
 /**
- * Reports whether the job can run only on disconnected nodes, which start its runs themselves. The runs that they
- * report after reconnecting then count as the latest run.
+ * Reports whether the cron job's only eligible nodes are currently unreachable. Such nodes start the scheduled runs by
+ * themselves, so the leader must not start any. The runs that the nodes report after reconnecting then count as the
+ * job's latest run.
  */
 function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;

@@ -45,7 +45,7 @@ function isWanted(stack: Stack | undefined, kind: Kind, name: string): boolean {
   return stack.revisions.some(({ model }) => model[list].some((one) => one.Name === name));
 }
 
-/** Returns the objects that are in use (see store/refusals.ts), or that a rollback would need. */
+/** Returns the keys (`<table>/<id>`) of the objects that are in use or that a rollback would need. */
 function usedKeys(view: ClusterView): Set<string> {
   const used = new Set<string>();
   const add = (keys: readonly string[]) => {

@@ -2,7 +2,7 @@
  * Rolling updates and rollbacks of a service, slot by slot.
  *
  * All progress is derived from the store: each task's spec version and `runningAtMs`, and the service's `updateStatus`.
- * In every round, each slot is classified as:
+ * In every run of the orchestrator, each slot is classified as:
  *
  * - waiting: it has only outdated tasks, and may be started if the parallelism allows.
  * - in progress: its new task has not yet run or exited, or did so less than `Delay` ago.
@@ -12,7 +12,7 @@
  * Invariants:
  * 1. At most `Parallelism` slots are in progress.
  * 2. No slot is started while the update is paused.
- * 3. With start-first, the old task stops only once a new one runs, unless it blocks the new one (`giveWay`).
+ * 3. With start-first, the old task stops only once a new one runs, unless no node can hold both tasks.
  * 4. Each slot is attempted once. Later failures are handled by the restart policy.
  * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
  *
@@ -72,16 +72,19 @@ type Progress = {
   /** When the first of the `attempts` ran or exited, by the leader's clock. */
   attemptedAtMs?: UnixMs;
   isWaiting: boolean;
-  /** Some task in the slot, live or dead, has an outdated spec. */
+  /** True if any task in the slot, live or dead, has an outdated spec. */
   hasOutdated: boolean;
-  /** The slot is part of the current update, whether or not it has finished. */
+  /** True if the slot is part of the current update, whether or not its task has been replaced yet. */
   isPart: boolean;
 };
 
 /**
- * Plans the next step of the service's update. `slots` are the occupied slots that the service keeps. `touched` has the
- * keys of the slots in which this plan has already created a task, and is extended here. Slots that are leaving drained
- * nodes (`moves`) count as in progress.
+ * Plans the next step of the service's rolling update.
+ *
+ * - `slots`: the service's slots that have tasks and are not being scaled away.
+ * - `touched`: the keys of the slots in which this orchestrator run has already created a task. This function adds to
+ *   it.
+ * - `moves`: the slots that are moving off drained nodes, which count towards the update's parallelism.
  */
 export function planUpdate(
   draft: PlanDraft,
@@ -93,7 +96,8 @@ export function planUpdate(
   const config = settingsOf(service);
   const progress = slots.map((slot) => {
     const item = classify(draft, service, slot, moves);
-    // If the slot's unschedulable new task was stopped, classify it again, because it is now waiting.
+    // stopDuplicates returns true if it stopped the slot's unschedulable new task. The slot then needs updating again,
+    // so classify it again.
     const hasNoPlace = stopDuplicates(draft, item, config.order);
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isInterrupted(left);
@@ -109,7 +113,8 @@ export function planUpdate(
   recordRunning(draft, service, progress);
   if (isActive) {
     if (planFailure(draft, service, progress, config)) return;
-    // A task created earlier in this plan is not among the slot's tasks yet.
+    // A task created earlier in this orchestrator run is not in `slot.tasks` yet. The update must not be declared
+    // complete while such a task exists.
     const isJustMade = ({ slot, attemptedAtMs, hasOutdated }: Progress) =>
       touched.has(slot.key) && attemptedAtMs === undefined && hasOutdated;
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
@@ -118,7 +123,8 @@ export function planUpdate(
   if ((isActive || isBegun) && config.order === "start-first")
     fallBackToStopFirst(draft, service, progress);
   if (isActive && planDeadline(draft, service, progress, config)) return;
-  // The move's successor may have been stopped above, leaving only the running task.
+  // A slot that is moving off a drained node counts towards the parallelism only while it has a replacement that is not
+  // running yet. stopDuplicates may have stopped that replacement above.
   const isMoving = ({ slot, clean, isWaiting }: Progress) =>
     !isWaiting &&
     moves?.moving.has(slot.key) === true &&
@@ -147,8 +153,9 @@ function withPastStart(draft: PlanDraft, service: Service): Service {
 }
 
 /**
- * Reports whether the slot was left mid-update, with an old task and an untried new one, because another change (such
- * as scaling) cleared `updateStatus`. The update must resume, or the slot could stay like that forever.
+ * Reports whether the slot's update was interrupted: it has both an outdated task and a new task that has not run yet,
+ * because another change (such as scaling) cleared `updateStatus`. The update must resume, or the slot could keep both
+ * tasks forever.
  */
 function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
   const isRetry = (task: Task) => task.startAfterMs !== undefined || task.recentFailures;
@@ -161,9 +168,10 @@ function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
 export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 
 /**
- * Holds an update while the service waits for its dependencies, and fails it if the wait can never end. A service that
- * has never been scheduled is not held here. Returns true if the round is finished: a released update starts in the
- * next round, once its start time has been reset.
+ * Delays an update while the service waits for its dependencies (`shoal.depends-on`), and fails the update if the wait
+ * can never end. A service's first start is delayed by the scheduler instead. Returns true if the caller must not
+ * update any slot now. That includes the call in which the wait ends: the update then continues in the next call, with
+ * its start time reset.
  */
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
@@ -179,7 +187,7 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
     );
     return true;
   }
-  // Keep any details that have been appended to the message.
+  // If the status already says that the update is in progress, leave it unchanged, to keep any details appended to it.
   const isSaid = !isHeld && before?.message.startsWith(UPDATE_IN_PROGRESS) === true;
   const message = isHeld ? `update ${wait.message}` : UPDATE_IN_PROGRESS;
   if (isSaid || before?.message === message) return isHeld;
@@ -188,8 +196,9 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
 }
 
 /**
- * Falls back to stop-first when no node can hold both tasks of a slot, because the old task has the port, the memory or
- * the last replica place. It handles one slot at a time, since stopping one task may make space for others.
+ * Falls back from start-first to stop-first when no node can run a slot's old and new task together, because the old
+ * task holds the host port or the memory, or fills `--replicas-max-per-node`. It handles one slot at a time, because
+ * stopping one task may make space for other slots too.
  */
 function fallBackToStopFirst(
   draft: PlanDraft,
@@ -215,7 +224,8 @@ function fallBackToStopFirst(
     const why = `${place} is updated stop-first, because no node can hold both its old and new task: ${newcomer.status.err}`;
     draft.reasons.push({ objectId: service.id, message: why });
     const { updateStatus } = service;
-    // Keep a rollback's message, which explains why it started.
+    // Put the reason in the update status only during a forward update. A rollback keeps its message, which explains
+    // why it started.
     if (updateStatus?.state !== "updating") return;
     const message = `${UPDATE_IN_PROGRESS}: ${why}`;
     updateService(draft, service, { updateStatus: { ...updateStatus, message } });
@@ -231,7 +241,10 @@ type Settings = {
   failureAction: NonNullable<UpdateConfig["FailureAction"]>;
   failureRatioMax: number;
   order: NonNullable<UpdateConfig["Order"]>;
-  /** For stateful services: update from the highest slot to the lowest, instead of idle slots first. */
+  /**
+   * True for stateful services, which are updated from the highest slot number to the lowest. Other services update
+   * slots without a running task first.
+   */
   isHighestFirst: boolean;
 };
 
@@ -257,11 +270,13 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const wanted = activeTasksIn(draft, slot);
   const dirty = wanted.filter(isDirty);
   const others = wanted.filter((task) => !dirty.includes(task));
-  // A task that is leaving a drained node is not a duplicate of its successor. Without one, it represents the slot.
+  // A task that is moving off a drained node must not be stopped as a duplicate of its replacement, so leave it out of
+  // `clean`, unless it has no replacement yet.
   const successors = others.filter((task) => !moves?.staying.has(task.id));
   const clean = successors.length > 0 ? successors : others;
   const current = slot.tasks.filter((task) => task.specVersion === service.specVersion);
-  // A task that the managers stopped does not count as an attempt while an outdated task still serves the slot.
+  // Collect the tasks with the new spec that have run or exited. A task that a manager stopped does not count while an
+  // outdated task still serves the slot.
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
@@ -276,7 +291,8 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const isWaiting =
     clean.length === 0 && attempts.length === 0 && (dirty.length > 0 || isRevivable);
   const hasOutdated = slot.tasks.some(isDirty);
-  // An equivalent task of an earlier spec version came back with its node before the new task ran.
+  // True if the slot no longer needs updating: before the new task ran, a down node returned with a running task whose
+  // older spec is equivalent to the current one.
   const isTakenBack =
     attempts.length === 0 &&
     clean.some((task) => !current.includes(task) && task.status.state === "running");
@@ -298,12 +314,12 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
 }
 
 /**
- * Stops the superseded tasks in a slot. Among outdated tasks, only the one that serves is kept. Otherwise each of
- * several quick updates would leave one running for as long as the newest spec cannot be scheduled.
+ * Stops the redundant tasks in a slot. Of the outdated tasks, only the one that is serving is kept. Otherwise, each of
+ * several quick updates would leave a task running for as long as the newest spec cannot be scheduled.
  *
- * With stop-first, an outdated task coexists with a new one after its node has reconnected, and serves until the new
- * one runs. If the new task is still unscheduled, it is stopped instead, because the old task may be blocking it.
- * Returns true in that case.
+ * With stop-first, a slot can have both an outdated and a new task after a down node has reconnected. The outdated task
+ * then serves until the new task runs. If the new task has no node yet, the new task is stopped instead, because the
+ * outdated task may be blocking it. The function returns true in that case.
  */
 function stopDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);
@@ -390,7 +406,10 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
   }
 }
 
-/** Returns the slot's first task of this update that exited before it ran or within the monitor period. */
+/**
+ * Returns the slot's first task that counts as a failure of this update: it exited before reaching `running`, or within
+ * the monitor period.
+ */
 function failureOf(item: Progress, startedAtMs: UnixMs, monitorMs: number): Task | undefined {
   return item.attempts.find(
     (task) =>
@@ -443,7 +462,10 @@ function planDeadline(
   const { view, nowMs } = draft;
   const deadlineMs = progressDeadlineMs(service.spec);
   let progressAtMs = service.updateStatus?.startedAtMs ?? nowMs;
-  /** Records progress, ignoring timestamps far in the future, which predate a backward clock change. */
+  /**
+   * Records a time at which the update made progress. Timestamps far in the future are ignored, because they were taken
+   * before the clock was set back.
+   */
   const progressAt = (atMs: UnixMs) => {
     if (atMs <= nowMs + deadlineMs) progressAtMs = Math.max(progressAtMs, atMs);
   };
@@ -486,7 +508,10 @@ function movedAtMs(view: ClusterView, task: Task): UnixMs {
   return Math.max(task.updatedAtMs, node?.updatedAtMs ?? 0);
 }
 
-/** Reports whether the task waits for a node whose state is about to be known. An engine outage can last for ever. */
+/**
+ * Reports whether the task is waiting on a node whose state is `unknown` or `disconnected`, which will soon resolve to
+ * ready or down. A node with an engine outage does not count, because an outage can last indefinitely.
+ */
 function isNodeUnknown(view: ClusterView, task: Task): boolean {
   const isUnknown = (node: NodeObject) => node.status.state === "unknown" && !engineOutageOf(node);
   if (task.nodeId === undefined) return view.nodes().some(isUnknown);

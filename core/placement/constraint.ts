@@ -105,8 +105,8 @@ const NODE_LABEL_PREFIX = "node.labels.";
 const ENGINE_LABEL_PREFIX = "engine.labels.";
 
 /**
- * The value of `node.labels.<name>` or `engine.labels.<name>`; empty when the node lacks the label,
- * `undefined` for other keys.
+ * Returns the node's value for a key of the form `node.labels.<name>` or `engine.labels.<name>`. The result is empty if
+ * the node lacks the label, and undefined for any other key.
  */
 export function labelOf(node: NodeObject, key: string): string | undefined {
   const lowerKey = key.toLowerCase();

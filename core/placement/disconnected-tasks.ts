@@ -13,8 +13,9 @@ import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
 
 /**
- * Reports whether the task is disconnected. It is not if the node was drained or has left, since the task must then
- * stop. Stateful tasks (stateful.ts) and tasks with `shoal.when-silent=stay` follow their own rules.
+ * Reports whether the task should be running on a node that is down, and so may still be running there. Returns false
+ * if the node was drained or has left the cluster, because the task must then stop. Stateful tasks (stateful.ts) and
+ * tasks with `shoal.when-silent=stay` follow their own rules.
  */
 export function isDisconnected(view: TaskView, task: Task): boolean {
   const { desiredState, status, nodeId } = task;

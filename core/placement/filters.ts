@@ -16,7 +16,7 @@ export type TaskRequirements = {
   serviceId: ServiceId;
   reservations: Amounts;
   plugins: { type: string; name: string }[];
-  /** Undefined if a constraint is invalid. */
+  /** The task's parsed placement constraints, or undefined if one of them is invalid. */
   constraints: readonly Constraint[] | undefined;
   platforms: readonly Platform[];
   hostPorts: string[];
@@ -24,7 +24,7 @@ export type TaskRequirements = {
   maxReplicas: number;
   /** The task that this one replaces, which does not count towards `maxReplicas`. */
   replaces: TaskId | undefined;
-  /** The task is attached to an encrypted network. */
+  /** True if the task is attached to an encrypted network. */
   isEncrypted: boolean;
 };
 
@@ -78,7 +78,7 @@ export const FILTERS: readonly Filter[] = [
     name: "plugin",
     check: ({ plugins }, { node }) => {
       const found = node.description?.Engine.Plugins;
-      // A node that does not report its plugins may still have them.
+      // Let a node pass if it reports no plugins at all, because it may still have the required ones.
       if (plugins.length === 0 || !found || found.length === 0) return true;
       return plugins.every(({ type, name }) =>
         found.some(
@@ -167,14 +167,15 @@ function pluginsOf(task: Task, view: Pick<ClusterView, "network">): TaskRequirem
   const plugins: TaskRequirements["plugins"] = [];
   for (const { networkId } of task.networks ?? []) {
     const network = view.network(networkId);
-    // The agent implements overlay networks itself, and every engine has the predefined ones.
+    // Only other drivers need a plugin: the agent implements overlay networks itself, and every engine has the
+    // predefined networks.
     if (!network || network.predefined || network.spec.Driver === "overlay") continue;
     plugins.push({ type: "Network", name: network.spec.Driver });
   }
   const log = logDriverOf(task)?.Name ?? "";
   if (log !== "" && log !== "none") plugins.push({ type: "Log", name: log });
   for (const mount of task.spec.ContainerSpec.Mounts ?? []) {
-    // Mounts are stored in the Docker API's shape. Only this field is needed here.
+    // Mounts are stored untyped, in the Docker API's shape. The cast declares the only field that is needed here.
     const options = mount["VolumeOptions"] as { DriverConfig?: { Name?: string } } | undefined;
     const driver = options?.DriverConfig?.Name ?? "";
     if (mount["Type"] === "volume" && driver !== "" && driver !== "local") {

@@ -20,7 +20,7 @@ export function mayRestart(
 ): boolean {
   const condition = policy?.Condition ?? "any";
   if (condition === "none") return false;
-  // For a job, `any` means on-failure.
+  // A job's task is never restarted after it has completed, so for jobs the condition `any` behaves like `on-failure`.
   const isEnough = condition === "on-failure" || task.jobIteration !== undefined;
   if (isEnough && task.status.state === "complete") return false;
   if (!diedByItself(task)) return true;

@@ -8,10 +8,10 @@ import type { ClusterView } from "../store/view.ts";
 
 /** Failures older than this do not count against a node. Source: SwarmKit scheduler, monitorFailures. */
 export const FAILURE_WINDOW_MS = 5 * 60_000;
-/** A node on which a service version has failed this often is chosen last. */
+/** After this many recent task failures of a service version on a node, the scheduler chooses that node last. */
 export const FAILURES_MAX = 5;
 
-/** Amounts by kind: `nanoCpus`, `memoryBytes`, `generic/<Kind>`. */
+/** Resource amounts, keyed by `nanoCpus`, `memoryBytes` or `generic/<Kind>`. */
 export type Amounts = ReadonlyMap<string, number>;
 
 /** Capacity reserved on a node for a stateful slot that is pinned to it (scheduler/reserved-capacity.ts). */
@@ -23,7 +23,7 @@ export type SlotReservation = {
   hostPorts: readonly string[];
 };
 
-/** A node's state during a planning round. It is updated as tasks are placed. */
+/** A node's free resources and task counts during one scheduler run. They are updated as tasks are placed. */
 export type NodeInfo = {
   node: NodeObject;
   free: Map<string, number>;
@@ -34,11 +34,17 @@ export type NodeInfo = {
   /** The number of tasks that should run on the node, by service and in total. */
   countByService: Map<ServiceId, number>;
   count: number;
-  /** Tasks that run only until their successors are prepared. They are excluded from the counts above. */
+  /**
+   * The old tasks that keep running only until their replacements are ready to start, each with its service ID. They
+   * are not included in `count` or `countByService`.
+   */
   replaced: Map<TaskId, ServiceId>;
-  /** The number of recent task failures, by `failureKey`. */
+  /** The number of recent task failures on the node, keyed by `<service id>/<spec version>` (see `failureKey`). */
   failures: Map<string, number>;
-  /** The reservations for stateful slots, which `free` and `hostPorts` already account for. */
+  /**
+   * The capacity reserved for stateful slots pinned to this node. It has already been deducted from `free` and added to
+   * `hostPorts`.
+   */
   slotReservations: Map<string, SlotReservation>;
 };
 
@@ -115,7 +121,10 @@ function isHeld({ desiredState, status }: Task): boolean {
   return desiredState === "ready" && !isTaskDead(status.state);
 }
 
-/** Deducts a task's resources and ports from the node. Stopping and disconnected tasks are left out of the counts. */
+/**
+ * Deducts a task's resources and host ports from the node's free capacity, and adds the task to the node's task counts.
+ * A task that is stopping or on a down node still uses resources, but is not counted.
+ */
 export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
   for (const [kind, amount] of reservationsOf(task.spec)) {
     info.free.set(kind, (info.free.get(kind) ?? 0) - amount);

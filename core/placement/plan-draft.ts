@@ -6,27 +6,33 @@ import type { Plan, PlanInput, Reason } from "../store/plan.ts";
 import type { StoreAction, UpdateAction } from "../store/action.ts";
 
 /**
- * The budget of new tasks per plan. Later plans create the rest, so that the first tasks get addresses and nodes
- * meanwhile, and no round takes too long.
+ * The maximum number of tasks that one orchestrator run creates. Later runs create the rest, so that the first tasks
+ * get addresses and nodes in the meantime, and no run takes too long.
  */
 const NEW_TASKS_MAX = 8_000;
-/** Each service may create this many tasks per plan, even if other services have used up the budget. */
+/**
+ * The number of tasks that each service may create per orchestrator run, even if other services have used up
+ * NEW_TASKS_MAX.
+ */
 const NEW_TASKS_OF_SERVICE_MIN = 100;
 
-/** A plan under construction. */
+/**
+ * The result of a planner (an orchestrator, the allocator or the scheduler) while it is being built: the store actions
+ * to propose, together with the planner's input.
+ */
 export type PlanDraft = PlanInput & {
   actions: StoreAction[];
   reasons: Reason[];
   wakeAtMs: UnixMs | undefined;
-  /** Tasks whose desired state this plan sets to `shutdown` or `remove`. */
+  /** The tasks whose desired state is set to `shutdown` or `remove` by the actions collected so far. */
   stoppedIds: Set<TaskId>;
-  /** This plan's update action for each service. */
+  /** The update action collected so far for each service. Further changes to the service are merged into it. */
   serviceUpdates: Map<ServiceId, UpdateAction>;
-  /** The remaining budget of new tasks for empty slots. */
+  /** How many more tasks may be created for empty slots in this run. */
   newTaskBudget: number;
 };
 
-/** Starts an empty plan for a planner's input. */
+/** Creates an empty draft in which a planner collects its store actions. */
 export function openDraft(input: PlanInput): PlanDraft {
   return {
     ...input,
@@ -44,7 +50,10 @@ export function closeDraft(draft: PlanDraft): Plan {
   return { actions, reasons, ...(wakeAtMs === undefined ? {} : { wakeAtMs }) };
 }
 
-/** Returns how many of a service's missing tasks to create now. It gets up to half of the remaining budget. */
+/**
+ * Returns how many of a service's `missing` tasks to create now, and deducts them from the run's budget of new tasks.
+ * One service gets up to half of the remaining budget.
+ */
 export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
   const most = Math.max(Math.floor(draft.newTaskBudget / 2), NEW_TASKS_OF_SERVICE_MIN);
   const taken = Math.min(missing, most);
@@ -52,7 +61,7 @@ export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
   return taken;
 }
 
-/** Requests another planning round at `atMs`, which must be in the future. The earliest request wins. */
+/** Requests that the planners run again at `atMs`, which must be in the future. The earliest requested time wins. */
 export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
   assert(
     atMs > draft.nowMs,
@@ -76,8 +85,9 @@ export function endOfWait(
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Plans a task update, which `apply` drops if the task has changed meanwhile. An update that only stops the task is
- * unconditional: the same plan may create its successor, and the two must not end up running together.
+ * Adds a task update to the draft. The store drops the update if the task has changed in the meantime. An update that
+ * only stops the task is applied regardless, because the same draft may create a replacement, and the two tasks must
+ * not end up running together.
  */
 export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: string[]): void {
   const isEnd = set.desiredState === "shutdown" || set.desiredState === "remove";
@@ -96,8 +106,8 @@ export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: s
 type ServiceSet = Partial<Omit<Service, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Plans a service update, which `apply` drops if the service has changed meanwhile. All changes in a plan are merged
- * into one action, because the first would otherwise make the others conflict.
+ * Adds a service update to the draft. The store drops the update if the service has changed in the meantime. All of the
+ * draft's changes to one service are merged into one action, because a second action would fail that version check.
  */
 export function updateService(
   draft: PlanDraft,
@@ -123,7 +133,7 @@ export function updateService(
   draft.actions.push(action);
 }
 
-/** Returns the service with this plan's changes so far. */
+/** Returns the service as it will be once the changes collected in the draft are applied. */
 export function plannedService(draft: PlanDraft, service: Service): Service {
   const planned = draft.serviceUpdates.get(service.id);
   return planned?.table === "service" ? { ...service, ...planned.set } : service;

@@ -10,7 +10,7 @@ import { shouldRun, lastTaskIn, slotsOf } from "./slot.ts";
 
 export type ServiceStatus = { RunningTasks: number; DesiredTasks: number; CompletedTasks: number };
 
-/** Counts for `docker service ls`. Source: SwarmKit controlapi ListServiceStatuses. */
+/** Returns the task counts that `docker service ls` shows. Source: SwarmKit controlapi ListServiceStatuses. */
 export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
   const tasks = view.tasksByService(service.id);
   if (isJob(service.spec)) return jobStatus(service, view, tasks);
@@ -62,7 +62,7 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
     else if (wanted.length > 0 || (last && diedByItself(last))) status.DesiredTasks += 1;
     if (wanted.some((task) => task.status.state === "running")) status.RunningTasks += 1;
   }
-  // Source: SwarmKit controlapi ListServiceStatuses.
+  // For a replicated job, DesiredTasks is its concurrency limit. Source: SwarmKit controlapi ListServiceStatuses.
   const completions = completionsOf(service.spec);
   return completions ? { ...status, DesiredTasks: completions.concurrentMax } : status;
 }
@@ -78,14 +78,17 @@ export function hasCompleted(service: Service, view: TaskView): boolean {
   );
 }
 
-/** Returns a failed task that the restart policy will not replace, and that so prevents the job from completing. */
+/**
+ * Returns a failed task of the job that the restart policy will not replace, if there is one. Such a task prevents the
+ * job from completing.
+ */
 export function permanentlyFailedTask(job: Service, view: TaskView): Task | undefined {
   return lastAttempts(job, view).find(diedByItself);
 }
 
 /**
- * Returns the last task of each slot in a job's latest run that has not completed and will get no further task. Such a
- * task has failed, was stopped, or is disconnected and may still complete.
+ * Returns the last task of every slot in the job's latest run that is unfinished and will get no further task. Each
+ * returned task has failed, was stopped, or is on a down node and may still complete.
  */
 export function lastAttempts(job: Service, view: TaskView): Task[] {
   const policy = job.spec.TaskTemplate.RestartPolicy;

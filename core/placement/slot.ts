@@ -1,10 +1,10 @@
 /**
- * Slots. A slot is a replica number, or a node of a global service, in which tasks succeed each other.
+ * A slot is the position that successive tasks of a service occupy: a replica number or, for a global service, a node.
  *
  * This module groups tasks into slots and builds new tasks. The orchestrators decide when to create them.
  *
- * Invariant: a new task is held (desired state `ready`) while a task that is leaving the slot may still be running. Two
- * tasks of a slot therefore run at once only in a start-first update.
+ * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
+ * tasks of a slot therefore run at the same time only in a start-first update.
  */
 import { type NodeId, newId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -28,9 +28,12 @@ const STOP_GRACE_DEFAULT_MS = 10_000;
 /** How long a killed container may take to disappear after its grace period. */
 const STOP_MARGIN_MS = 50_000;
 
-/** The maximum length of `portsSeenBefore`, which covers the service's current ports and some earlier ones. */
+/**
+ * The maximum number of entries in a task's `portsSeenBefore` (the ports on which earlier tasks listened). It is enough
+ * for the service's current ports and some earlier ones.
+ */
 const PORTS_SEEN_MAX = 32;
-/** Source: SwarmKit api/defaults/service.go. */
+/** The default delay before a task is restarted. Source: SwarmKit api/defaults/service.go. */
 const RESTART_DELAY_DEFAULT_MS = 5_000;
 
 export function restartDelayMs(policy: RestartPolicy | undefined): number {
@@ -38,11 +41,11 @@ export function restartDelayMs(policy: RestartPolicy | undefined): number {
 }
 
 export type Slot = {
-  /** Unique within the service. */
+  /** Identifies the slot within its service: the slot number, or the node ID for global services. */
   key: string;
-  /** Slots are numbered from 1, also for jobs; 0 for global services and jobs. */
+  /** The slot number, starting at 1 (also for replicated jobs). It is 0 for global services and global jobs. */
   number: number;
-  /** Global services only. */
+  /** The slot's node. Set only for global services and global jobs. */
   nodeId?: NodeId;
   /** The slot's tasks, oldest first, except those with the desired state `remove`. */
   tasks: Task[];
@@ -52,7 +55,7 @@ export type Slot = {
   stateful?: { homeId?: NodeId };
 };
 
-/** Orders tasks by creation time, and by ID within one proposal. */
+/** Orders tasks by creation time. Tasks created at the same time are ordered by ID. */
 export function compareTasks(a: Task, b: Task): number {
   return orderMsOf(a) - orderMsOf(b) || (a.id < b.id ? -1 : a.id > b.id ? 1 : 0);
 }
@@ -66,7 +69,7 @@ export function slotKeyOf(task: Pick<Task, "slot" | "nodeId">): string {
   return task.slot > 0 ? String(task.slot) : (task.nodeId ?? "");
 }
 
-/** Groups a service's tasks; slots are ordered by number, then node. */
+/** Groups a service's tasks into slots, sorted by slot number and then by node ID. */
 export function slotsOf(tasks: readonly Task[]): Slot[] {
   const slots = new Map<string, Slot>();
   for (const task of tasks) {
@@ -91,8 +94,9 @@ export function shouldRun(task: Task): boolean {
 }
 
 /**
- * Returns how long a held task waits for these tasks to stop before it starts anyway. It includes their stop grace
- * period, so that two containers do not write to one volume. SwarmKit's OldTaskTimeout is a fixed minute.
+ * Returns how long a new task waits for the `leaving` tasks to stop before it starts anyway. The wait includes their
+ * stop grace period, so that two containers do not write to one volume. SwarmKit's equivalent, OldTaskTimeout, is a
+ * fixed minute.
  */
 export function stopWaitMs(leaving: readonly Task[]): number {
   const graces = leaving.map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
@@ -105,7 +109,8 @@ function runningState(task: { jobIteration?: number }): "running" | "complete" {
 }
 
 /**
- * Returns the slot's tasks that should run, oldest first, without those that this plan stops or that are disconnected.
+ * Returns the slot's tasks that should run, oldest first. It omits tasks that the draft already stops and tasks on down
+ * nodes.
  */
 export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
   return slot.tasks.filter(
@@ -115,9 +120,9 @@ export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
 }
 
 /**
- * Returns the newest task, to which the restart policy applies when a slot has nothing to run. A successor created
- * after the node went down takes precedence over the disconnected task, regardless of timestamps. Otherwise a successor
- * that has failed permanently would be recreated forever.
+ * Returns the slot's newest task, to which the restart policy is applied when the slot has nothing to run. If one task
+ * is on a down node, a replacement created after the node went down counts as newer, regardless of timestamps.
+ * Otherwise a replacement that has failed permanently would be recreated forever.
  */
 export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
   const away = slot.tasks.findLast((task) => isDisconnected(view, task));
@@ -127,8 +132,9 @@ export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | un
 }
 
 /**
- * Reports whether a successor must assume that the task's container is still running. Tasks on down nodes are ignored,
- * because they would block it for the whole outage, except on a stateful slot's pinned node (`homeId`).
+ * Reports whether a replacement must assume that this task's container is still running. A task on a down node does not
+ * count, because it would block its replacement for the whole outage. The exception is a task on `homeId`, the node to
+ * which its stateful slot is pinned.
  */
 export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boolean {
   if (isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned")) {
@@ -139,8 +145,9 @@ export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boo
 }
 
 /**
- * Plans a new task with the service's current spec. It may run together with the tasks in `beside` (start-first). It is
- * held while any other task of the slot, including `replaces`, may still be running.
+ * Adds a new task with the service's current spec to the draft. The task may run together with the tasks in
+ * `options.beside` (start-first). While any other task of the slot may still be running, including `options.replaces`,
+ * the new task waits with the desired state `ready`.
  */
 export function createTask(
   draft: PlanDraft,
@@ -192,20 +199,29 @@ export function createTask(
   if (isDelayed) wakeAt(draft, startAfterMs);
 }
 
-/** Returns the recent failures for a new task in this slot. A global task cannot change nodes, so it needs none. */
+/**
+ * Returns the slot's recent task failures, which a new task inherits so that the scheduler can avoid failing nodes. A
+ * global task cannot change nodes, so it inherits none.
+ */
 function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
   if (slot.nodeId !== undefined) return [];
   const last = slot.tasks.findLast((task) => task.specVersion === service.specVersion);
   return last === undefined ? [] : failuresUpTo(last, nowMs);
 }
 
-/** Merges a task's own port observations with the inherited ones, which matter if it ran only briefly. */
+/**
+ * Returns the ports on which the slot's tasks were found listening, for the next task to inherit. It merges the last
+ * task's results with those of earlier tasks, because the last task may have run too briefly to open its ports.
+ */
 function portsSeenIn(last: Task | undefined): PortSeen[] {
   const known = [...(last?.portsSeenBefore ?? []), ...(last?.status.portsSeen ?? [])];
   return [...new Map(known.map((seen) => [seen.port, seen])).values()].slice(-PORTS_SEEN_MAX);
 }
 
-/** Starts held tasks once their restart delay has passed and their predecessors have stopped. */
+/**
+ * Lets the slot's waiting tasks (desired state `ready`) start, once their restart delay has passed and their
+ * predecessors have stopped.
+ */
 export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
   const { view, nowMs } = draft;
   const wanted = activeTasksIn(draft, slot);
@@ -220,7 +236,7 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
       wakeAt(draft, startAfterMs);
       continue;
     }
-    // The task that this one replaces has not been told to stop yet.
+    // Keep waiting if the task that this one replaces has not been told to stop yet.
     if (wanted.some(({ id }) => id === task.replaces)) continue;
     const leaving = [...slot.tasks, ...slot.leaving].filter(
       (other) => !wanted.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
@@ -228,11 +244,13 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const isBlocked = leaving.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;
-    // A node cannot stop a container without its engine, and this service must never run twice.
+    // Keep waiting if a predecessor's Docker Engine is down, so that its container cannot be stopped, and the service
+    // must never run twice (`shoal.when-silent=stop:…`).
     const isUnstoppable = ({ nodeId = "" }: Task) =>
       engineOutageOf(view.node(nodeId)) !== undefined;
     if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
-    // A prepared task may be much older than the request to stop its predecessor, so count from that request.
+    // Measure the timeout from when the predecessor was told to stop. The new task may have been created much earlier,
+    // to pull its image.
     const before = leaving.find(({ id }) => id === task.replaces);
     const toldAtMs = before && draft.stoppedIds.has(before.id) ? nowMs : before?.updatedAtMs;
     const sinceMs = Math.max(task.createdAtMs, toldAtMs ?? 0);

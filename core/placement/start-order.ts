@@ -22,9 +22,9 @@ import { isTaskDirty } from "./task-dirty.ts";
 /** The reason why a service is waiting, for display. */
 export type Wait = {
   message: string;
-  /** This is a first start or a job's run, so there are no old tasks to keep running. */
+  /** True for a service's first start or a job's run, where there are no old tasks to keep running. */
   isFirst: boolean;
-  /** Only a user can end the wait, because a job has failed permanently. */
+  /** True if only a user can end the wait, because a job that the service depends on has failed permanently. */
   isHopeless: boolean;
 };
 
@@ -88,7 +88,8 @@ function unmetCondition(
     return isStarted ? undefined : { message: `waits for ${name} to be started` };
   }
   const { RunningTasks, DesiredTasks } = serviceStatus(other, view);
-  // A global service has 0 desired tasks until the orchestrator has seen it, so require at least one.
+  // Require at least one running task, because a new global service has 0 desired tasks until the orchestrator has
+  // processed it.
   if (RunningTasks >= Math.max(1, DesiredTasks)) return undefined;
   return {
     message: `waits for ${name} to be healthy: ${RunningTasks} of ${DesiredTasks} tasks run`,
@@ -127,7 +128,7 @@ function isBeingUpdated(view: ClusterView, service: Service): boolean {
   return view.tasksByService(service.id).some((task) => {
     if (!shouldRun(task) || isDisconnected(view, task) || !isTaskDirty(view, service, task))
       return false;
-    // A global service's outdated task on a paused node is not updated, so it must not count.
+    // Ignore a global service's outdated task on a paused or unavailable node, because the update does not replace it.
     const node = view.node(task.nodeId ?? "");
     return service.spec.Mode.Global === undefined || (node !== undefined && isOpen(service, node));
   });

@@ -48,7 +48,10 @@ export function addressesOf(
   return memory?.addresses ?? addressesIn(view, tasksOf(view, service, slotNumber));
 }
 
-/** Returns the slot numbers that the service should have now, as the replicated orchestrator would choose them. */
+/**
+ * Returns the slot numbers that the service should have now, using the same rules as the orchestrator for replicated
+ * services.
+ */
 export function desiredSlots(service: Service, tasks: readonly Task[]): Set<number> {
   const replicas = replicasOf(service.spec) ?? 0;
   const occupied = new Set(
@@ -59,12 +62,17 @@ export function desiredSlots(service: Service, tasks: readonly Task[]): Set<numb
   return wanted;
 }
 
-/** Returns when the service's slots are unpinned from a node that is out of service. It may be `Infinity`. */
+/**
+ * Returns when the service's slots that are pinned to this unavailable node may move to other nodes. The result is
+ * `Infinity` if they never move automatically.
+ */
 function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
-  // `updatedAtMs` is no earlier than the time at which the node was marked down.
+  // The time at which the node was marked down is not stored. `updatedAtMs` is a safe substitute, because it is never
+  // earlier.
   let sinceMs = node.updatedAtMs;
   if (node.status.state !== "down") {
-    // A container can keep running for hours after its engine has stopped, so count from the task's last change.
+    // The node is up but its Docker Engine is down. A container can keep running for hours without its engine, so
+    // measure the wait from the task's last change.
     for (const task of view.tasksByNode(node.id)) {
       if (task.serviceId === service.id) sinceMs = Math.max(sinceMs, task.updatedAtMs);
     }
@@ -72,7 +80,10 @@ function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixM
   return sinceMs + replaceAfterMs(service.spec.Labels);
 }
 
-/** Reports whether the service's slots are released from this node, because it is removed or was down for too long. */
+/**
+ * Reports whether the service's slots are no longer pinned to this node, because the node was removed or has been
+ * unavailable for longer than `shoal.stateful.replace-after`.
+ */
 function isUnpinnedFrom(
   view: ClusterView,
   service: Service,
@@ -93,8 +104,8 @@ function isOutOfService(view: ClusterView, service: Service, node: NodeObject): 
 }
 
 /**
- * Sets `stateful` on each slot, and plans recording any new pinned nodes and addresses. `slots` must include all slots
- * that have tasks.
+ * For a stateful service, sets the `stateful` field of each slot, and adds an update to the draft that stores newly
+ * pinned nodes and addresses. `slots` must include all slots that have tasks.
  */
 export function planPinnedNodes(draft: PlanDraft, service: Service, slots: readonly Slot[]): void {
   if (!isStateful(service.spec)) return;
@@ -118,8 +129,9 @@ export function planPinnedNodes(draft: PlanDraft, service: Service, slots: reado
 }
 
 /**
- * Discards slot records that are no longer needed: all of them if the service is no longer stateful, and addresses on
- * networks that it has left. Call it after planning the update, because a rollback may still need them.
+ * Removes stored slot data (`Service.slots`) that is no longer needed: everything if the service is no longer stateful,
+ * and otherwise the addresses on networks that the service no longer uses. Call it after `planUpdate`, which may start
+ * a rollback that still needs the data.
  */
 export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   const planned = plannedService(draft, service);
@@ -134,7 +146,10 @@ export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   if (Object.keys(left).length > 0) updateService(draft, service, { slots: { ...slots, ...left } });
 }
 
-/** Returns the slot's updated record, or undefined if the slot has not been pinned yet. */
+/**
+ * Returns the slot's current pinned node and addresses, given its stored record (`memory`) and its tasks. Returns
+ * undefined if the slot has not been pinned yet.
+ */
 function slotRecordOf(
   { view, nowMs }: PlanDraft,
   service: Service,
@@ -153,7 +168,8 @@ function slotRecordOf(
   } else if (isGone(nodeId)) {
     nodeId = wanted.findLast(({ nodeId: id }) => id !== undefined && !isGone(id))?.nodeId ?? nodeId;
   }
-  // Ignore the addresses of tasks on other nodes, which are leaving or predate the stateful label.
+  // Once the slot has a stored record, take addresses only from tasks on its pinned node. Tasks on other nodes are
+  // being stopped, or were created before the service became stateful.
   const own = memory ? wanted.filter((task) => task.nodeId === nodeId) : tasks;
   const found = addressesIn(view, own);
   return makeSlotRecord(nodeId, { ...memory?.addresses, ...found });
@@ -169,7 +185,10 @@ function makeSlotRecord(
   };
 }
 
-/** Returns the slots that have addresses on networks that the service has left, with those addresses removed. */
+/**
+ * Returns new records for the slots that have addresses on networks that the service no longer uses, with those
+ * addresses removed.
+ */
 function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
   const shorter: Record<number, SlotRecord> = {};
   const own = networksOf(view, service);
@@ -222,7 +241,8 @@ function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefin
 
 function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const serving = tasks.filter((task) => shouldRun(task) && task.status.state === "running");
-  // Before the service became stateful, a disconnected task and its successor may both have been left running.
+  // Prefer a task on a reachable node. A slot can have two running tasks if one was on a down node and was replaced
+  // before the service became stateful.
   return serving.find(({ nodeId }) => mayServe(view.node(nodeId ?? ""))) ?? serving[0];
 }
 

@@ -41,10 +41,11 @@ function comparable(spec: TaskSpec, isPulled: boolean): Record<string, unknown> 
   const { Placement: _placement, ContainerSpec, ...rest } = spec;
   const container = { ...ContainerSpec };
   if (isPulled) delete container.PullOptions;
-  // Go clients spell out these defaults.
+  // Go clients send these default values explicitly, so treat them as unset.
   if (rest.Runtime === "container") delete rest.Runtime;
   if (container.Isolation === "default") delete container.Isolation;
-  // `Consistency` matters only on Docker Desktop, and stacks deployed by earlier versions may have it set.
+  // Ignore a mount's `Consistency`. It matters only on Docker Desktop, and stacks deployed by earlier shoal versions
+  // may have it set.
   if (container.Mounts) {
     container.Mounts = container.Mounts.map(({ Consistency: _desktop, ...mount }) => mount);
   }

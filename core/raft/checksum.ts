@@ -16,11 +16,11 @@ function makeTables(): Uint32Array[] {
   }
   const tables = [first];
   for (let t = 1; t < 8; t++) {
-    const previous = tables[t - 1] as Uint32Array; // The previous iteration pushed it.
+    const previous = tables[t - 1] as Uint32Array; // The cast is safe: the previous iteration pushed this table.
     const table = new Uint32Array(256);
     for (let n = 0; n < 256; n++) {
-      const c = previous[n] as number; // The table has 256 entries.
-      table[n] = ((c >>> 8) ^ (first[c & 0xff] as number)) >>> 0; // The index is masked to 8 bits.
+      const c = previous[n] as number; // The cast is safe: the table has 256 entries.
+      table[n] = ((c >>> 8) ^ (first[c & 0xff] as number)) >>> 0; // The cast is safe: the index is below 256.
     }
     tables.push(table);
   }
@@ -28,7 +28,7 @@ function makeTables(): Uint32Array[] {
 }
 
 const [T0, T1, T2, T3, T4, T5, T6, T7] = TABLES as [
-  // makeTables returns exactly eight tables.
+  // The cast is safe: makeTables returns exactly eight tables.
   Uint32Array,
   Uint32Array,
   Uint32Array,
@@ -55,7 +55,7 @@ export function useNativeCrc32(native: Crc32): void {
 }
 
 function crc32InCode(bytes: Uint8Array, previous = 0): number {
-  // Table lookups with an index masked to 8 bits and reads below `length` are always defined.
+  // The casts below are safe: table indexes are masked to 8 bits, and `bytes` is read only below its length.
   let c = ~previous;
   let i = 0;
   const length = bytes.length;

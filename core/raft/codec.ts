@@ -240,7 +240,7 @@ function readEntries(input: Reader, previousIndex: number): Entry[] {
     const term = readNumber(input);
     const type = readByte(input) === 0 ? "normal" : "configuration";
     const bytes = readBytes(input);
-    if (type === "configuration") decodeConfiguration(bytes); // Fail here, not in the log.
+    if (type === "configuration") decodeConfiguration(bytes); // Validate now, before the entry is logged.
     // Copy the bytes, so that a long-lived entry does not keep the whole frame in memory.
     const data = bytes.length === 0 ? NO_BYTES : bytes.slice();
     entries.push({ index: previousIndex + i, term, type, data });

@@ -35,7 +35,10 @@ import {
   UNCOMMITTED_BYTES_MAX,
 } from "./raft.ts";
 
-/** The log is compacted after this many applied entries, or when it reaches SNAPSHOT_LOG_BYTES. */
+/**
+ * A snapshot is taken and the log is compacted after this many applied entries, or when the log reaches
+ * SNAPSHOT_LOG_BYTES.
+ */
 export const SNAPSHOT_ENTRIES = 10_000;
 export const SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024;
 /** The number of entries kept before a snapshot, so that a slightly lagging member can catch up from the log. */
@@ -45,22 +48,28 @@ export const SNAPSHOT_CHUNK_BYTES = 512 * 1024;
 const GROWTH_WHILE_STREAMING = 4;
 /** The input queue's capacity. When it is full, peer messages are dropped and requests are rejected as busy. */
 export const INPUTS_MAX = 20_000;
-/** The maximum number of inputs per turn, which bounds how long a heartbeat can be delayed. */
+/** The maximum number of inputs processed per loop iteration, which bounds how long a heartbeat can be delayed. */
 export const TURN_INPUTS_MAX = 4_096;
-/** The maximum number of Ready batches processed per turn. */
+/** The maximum number of Raft output batches (`Ready`) processed per loop iteration. */
 const TURN_READIES_MAX = 16;
 
 /** A member's durable storage. All methods are synchronous, and data is on disk when they return. */
 export type LogStorage = {
   /** Writes the batch in one transaction with one fsync. */
   persist(batch: PersistBatch): void;
-  /** Stores a chunk of a local snapshot, ahead of the batch that activates the snapshot. */
+  /**
+   * Stores one chunk of a locally taken snapshot. The snapshot takes effect only when a later `persist` call refers to
+   * it.
+   */
   stageSnapshotPiece(index: RaftIndex, piece: number, data: Uint8Array): void;
   /** Returns a snapshot chunk, or undefined if the stored snapshot has a different index. */
   readSnapshotPiece(index: RaftIndex, piece: number): Uint8Array | undefined;
 };
 
-/** The replicated state machine. It handles calls in order, and replies with `state-applied` and `state-snapshot`. */
+/**
+ * The interface to the replicated state machine, which handles calls in order. Its results come back to the Raft loop
+ * as the inputs `state-applied` and `state-snapshot`.
+ */
 export type StatePort = {
   apply(entries: readonly Entry[]): void;
   restore(snapshot: { index: RaftIndex; term: number; data: Uint8Array }): void;
@@ -75,7 +84,7 @@ export type HostDeps = {
   answer(answer: RaftResponse): void;
   statusChanged(status: RaftStatus): void;
   removed(): void;
-  /** Reports a rejected message, at most once per sender and turn. */
+  /** Reports that a peer's message was rejected. It is called at most once per sender in each loop iteration. */
   rejected(rejection: Rejection): void;
 };
 
@@ -100,11 +109,14 @@ export type Host = {
   ports: HostDeps;
   options: Required<HostOptions>;
   inputs: HostInput[];
-  /** A snapshot has been requested and is not stored yet. Only one can be in progress. */
+  /**
+   * True if a snapshot has been requested from the state machine and is not stored yet. Only one snapshot can be in
+   * progress.
+   */
   isSnapshotWanted: boolean;
   staged: StagedSnapshot | undefined;
   reportedLeadership: Leadership;
-  /** The last turn stopped at TURN_READIES_MAX, so more Ready batches may be pending. */
+  /** True if the last loop iteration stopped at its limit (TURN_READIES_MAX), so Raft may have more output pending. */
   hasMoreReadies: boolean;
   /** The number of frames or messages that could not be decoded. */
   damagedCount: number;
@@ -113,8 +125,8 @@ export type Host = {
 };
 
 /**
- * Creates the host from the stored Raft state. If the state machine is behind the compacted log, for example because
- * its file was lost, the stored snapshot is restored first.
+ * Creates the loop that drives Raft (the "host") from the stored Raft state. If the state machine is behind the
+ * compacted log, for example because its file was lost, the stored snapshot is restored first.
  */
 export function createHost(
   options: HostOptions,
@@ -156,7 +168,7 @@ export function createHost(
   };
 }
 
-/** Adds an input for the next turn. */
+/** Queues an input for the next loop iteration. */
 export function pushInput(host: Host, input: HostInput): void {
   if (host.inputs.length < INPUTS_MAX) {
     host.inputs.push(input);
@@ -166,7 +178,7 @@ export function pushInput(host: Host, input: HostInput): void {
     case "peer-frame":
     case "peer-unreachable":
     case "commit-notice":
-      host.overflowCount++; // Raft retransmits lost messages.
+      host.overflowCount++; // Dropping is safe: Raft retransmits lost messages.
       break;
     case "proposal":
     case "conf-change":
@@ -182,7 +194,7 @@ export function pushInput(host: Host, input: HostInput): void {
     case "named":
     case "state-applied":
     case "state-snapshot":
-      // These inputs must not be lost, and there are only a few per turn.
+      // Queue these inputs even though the queue is full. They must not be lost, and there are only a few of them.
       host.inputs.push(input);
       break;
     default:
@@ -190,7 +202,7 @@ export function pushInput(host: Host, input: HostInput): void {
   }
 }
 
-/** Reports whether another turn is needed. */
+/** Reports whether work is pending, in which case `runTurn` must be called again. */
 export function hasWork(host: Host): boolean {
   return host.inputs.length > 0 || host.staged !== undefined || host.hasMoreReadies;
 }
@@ -241,7 +253,10 @@ function stepInput(host: Host, input: HostInput): void {
   }
 }
 
-/** Processes a Ready. Safety depends on the order of these steps (I1 and I4 in raft.ts). */
+/**
+ * Carries out one batch of Raft output. The order of the steps matters for safety: votes and log entries must be on
+ * disk before they are acknowledged (invariants I1 and I4 in raft.ts).
+ */
 function processReady(host: Host, ready: Ready): void {
   const { raft, ports } = host;
   sendAll(host, ready.messagesBefore);
@@ -289,7 +304,10 @@ function fillPiece(
   return data && { ...message, data };
 }
 
-/** Reports a leadership change after the preceding entries, so that a new leader's planners see every commit. */
+/**
+ * Tells the state machine about a leadership change. It is called after the committed entries have been passed on, so
+ * that a new leader's control loops see all of them.
+ */
 function reportLeadership(host: Host): void {
   const { raft, reportedLeadership: told } = host;
   const isLeader = isLeaderReady(raft);
@@ -299,7 +317,8 @@ function reportLeadership(host: Host): void {
     return;
   }
   if (told.isLeader && isLeader) {
-    // Re-elected in a later term: stop the planners of the old term first.
+    // This node was re-elected in a later term. Report a loss of leadership first, so that the old term's control loops
+    // stop.
     host.ports.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
   }
   host.reportedLeadership = now;
@@ -315,7 +334,8 @@ function maybeRequestSnapshot(host: Host): void {
   const growth = isSnapshotInUse(raft) ? GROWTH_WHILE_STREAMING : 1;
   const appliedEntries = log.appliedIndex - (raft.snapshot?.index ?? 0);
   const isLong = appliedEntries >= options.snapshotEntries * growth;
-  // A large log triggers a snapshot only if compaction would remove entries: unapplied and tail entries stay.
+  // A log that is large in bytes triggers a snapshot only if compaction would remove entries. Unapplied entries and the
+  // last `tailEntries` applied entries are always kept.
   const isBig =
     log.sizeBytes >= options.snapshotLogBytes * growth && appliedEntries > options.tailEntries;
   if (!isLong && !isBig) return;
@@ -327,14 +347,17 @@ function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
   assert(host.isSnapshotWanted, `Received snapshot ${index} without requesting it`);
   step(host.raft, { type: "applied", index });
   if (index <= (host.raft.snapshot?.index ?? 0)) {
-    host.isSnapshotWanted = false; // A newer snapshot has arrived from the leader.
+    host.isSnapshotWanted = false; // Discard it: the leader has sent a newer snapshot.
     return;
   }
   const pieceCount = Math.max(1, Math.ceil(data.byteLength / host.options.snapshotPieceBytes));
   host.staged = { index, data, pieceCount, nextPiece: 0 };
 }
 
-/** Writes one snapshot chunk per turn, so that a large snapshot does not delay heartbeats. */
+/**
+ * Writes the next chunk of a pending snapshot to disk. Only one chunk is written per loop iteration, so that a large
+ * snapshot does not delay heartbeats.
+ */
 function stageNextPiece(host: Host): void {
   const { staged, ports, raft, options } = host;
   if (!staged) return;

@@ -21,7 +21,7 @@ export type RaftLog = {
   base: LogBase;
   entries: Entry[];
   configurations: { index: RaftIndex; configuration: Configuration }[];
-  /** The first index that has not yet been included in a Ready for persisting. */
+  /** The index of the first entry that has not yet been handed to storage for persisting. */
   unstableFrom: RaftIndex;
   /** The last index that is on disk. */
   persistedIndex: RaftIndex;
@@ -80,7 +80,10 @@ export function lastTerm(log: RaftLog): number {
   return log.entries.at(-1)?.term ?? log.base.term;
 }
 
-/** Returns the term of the entry or base at `index`, or undefined if the index is compacted or beyond the log. */
+/**
+ * Returns the term of the entry at `index`, which may also be the last compacted entry (`log.base`). Returns undefined
+ * if the index is before that entry or beyond the end of the log.
+ */
 export function termAt(log: RaftLog, index: RaftIndex): number | undefined {
   if (index === log.base.index) return log.base.term;
   return log.entries[index - log.base.index - 1]?.term;
@@ -107,7 +110,7 @@ export function sliceEntries(
   let sizeBytes = 0;
   let stop = start;
   while (stop < end) {
-    sizeBytes += entrySizeBytes(log.entries[stop] as Entry); // stop < end ≤ length
+    sizeBytes += entrySizeBytes(log.entries[stop] as Entry); // The cast is safe: stop < end ≤ length.
     if (sizeBytes > range.sizeBytesMax && stop > start) break;
     stop++;
   }
@@ -164,7 +167,7 @@ export function tryAppend(
   if (termAt(log, previous.index) !== previous.term) return undefined;
   const matchedIndex = previous.index + entries.length;
   for (let i = 0; i < entries.length; i++) {
-    const entry = entries[i] as Entry; // i < length
+    const entry = entries[i] as Entry; // The cast is safe: i < entries.length.
     const term = termAt(log, entry.index);
     if (term === entry.term) continue;
     if (term === undefined) {
@@ -179,8 +182,9 @@ export function tryAppend(
 }
 
 /**
- * Finds the last entry at or before `index` whose term is at most `term`, which is the latest point where two logs can
- * match. This lets a probe skip a whole term per round trip. Source: Raft paper §5.3 (end), etcd's log probing.
+ * Finds the last entry at or before `index` whose term is at most `term`, which is the latest point at which two logs
+ * can match. This lets the leader skip a whole term per round trip while it searches for that point. Source: Raft paper
+ * §5.3 (end), etcd's log probing.
  */
 export function findMatchCandidate(
   log: RaftLog,
@@ -205,7 +209,10 @@ export function isUpToDate(
   return other.lastTerm > own || (other.lastTerm === own && other.lastIndex >= lastIndex(log));
 }
 
-/** Returns the configuration in effect at `index`, which is the last one at or before it. */
+/**
+ * Returns the membership configuration in effect at `index`, which is the last configuration entry at or before that
+ * index.
+ */
 export function configurationAt(
   log: RaftLog,
   index: RaftIndex,
@@ -243,7 +250,10 @@ export function compactLog(log: RaftLog, index: RaftIndex): void {
   log.base = { index, term, configuration };
 }
 
-/** Resets the log to the base of a snapshot received from the leader. */
+/**
+ * Discards all entries and restarts the log after `base`, the last entry covered by a snapshot received from the
+ * leader.
+ */
 export function restoreLog(log: RaftLog, base: LogBase): void {
   assert(
     base.index > log.commitIndex,

@@ -27,7 +27,10 @@ export type MembershipFacts = {
 
 /** The maximum number of Raft members. Docker recommends at most 7 managers. */
 export const MEMBERS_MAX = 31;
-/** A learner at most this many entries behind counts as caught up. Under load, this is less than a round trip. */
+/**
+ * A learner counts as caught up, and may be promoted to voter, once it is at most this many entries behind the leader.
+ * Under load, this is less than one round trip's worth of entries.
+ */
 export const PROMOTE_LAG_ENTRIES_MAX = 500;
 
 /**
@@ -64,7 +67,8 @@ export function planMembership(
       if (!member.isLearner) return { type: "unchanged" };
       const match = facts.matchIndex(change.nodeId);
       const lag = facts.lastIndex - (match ?? 0);
-      // A member does not vote until its log contains the entry that added it (see joinedIndex).
+      // Wait until the learner has the entry that added it, because a member does not vote before then (see
+      // `HardState.joinedIndex`).
       const hasJoined = match !== undefined && match >= member.addedAtIndex;
       if (!hasJoined || lag > PROMOTE_LAG_ENTRIES_MAX) {
         const state = match === undefined ? "is not reachable yet" : `is ${lag} entries behind`;

@@ -4,8 +4,9 @@ import type { Member } from "../threads/protocol.ts";
 
 export type ConfigurationMember = Member & {
   /**
-   * The index of the entry that added this member. It distinguishes successive memberships of one node, because a
-   * manager can be removed, delete its log, and be added again with the same ID. See `epoch` and `joinedIndex`.
+   * The index of the log entry that added this member. It distinguishes successive memberships of the same node,
+   * because a manager can be removed, delete its log, and be added again with the same ID. Raft messages carry this
+   * value as `epoch`.
    */
   addedAtIndex: RaftIndex;
 };
@@ -18,7 +19,7 @@ export type Entry = {
   term: number;
   /** A `configuration` entry holds the output of `encodeConfiguration`, and takes effect as soon as it is appended. */
   type: "normal" | "configuration";
-  /** Empty for the no-op entry with which a leader starts its term. */
+  /** The entry's payload. It is empty for the no-op entry with which a leader starts its term. */
   data: Uint8Array;
 };
 
@@ -65,7 +66,10 @@ export type Message =
     }
   /** The sender has persisted the leader's log up to `index`. */
   | { type: "append-response"; term: number; epoch: number; index: RaftIndex }
-  /** The sender's log lacks the entry (previousIndex, previousTerm). The hint is the last entry that may match. */
+  /**
+   * Rejects an append because the follower's log lacks the entry that precedes it. `hintIndex` and `hintTerm` identify
+   * the follower's last entry that may match the leader's log.
+   */
   | {
       type: "append-reject";
       term: number;
@@ -74,7 +78,10 @@ export type Message =
       hintIndex: RaftIndex;
       hintTerm: number;
     }
-  /** `readId` is the latest read round to confirm. `removedAtIndex` is the entry that removed the receiver, or 0. */
+  /**
+   * The leader's heartbeat. The follower echoes `readId`, which confirms the leadership for pending reads.
+   * `removedAtIndex` is the index of the entry that removed the receiver from the cluster, or 0.
+   */
   | {
       type: "heartbeat";
       term: number;
@@ -90,7 +97,7 @@ export type Message =
       commitIndex: RaftIndex;
       readId: number;
     }
-  /** The host fills in `data` from storage just before sending. */
+  /** One chunk of a snapshot. Raft leaves `data` empty, and host.ts fills it in from storage just before sending. */
   | {
       type: "snapshot-piece";
       term: number;

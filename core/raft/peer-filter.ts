@@ -4,9 +4,11 @@
  *
  * - S1: Members of the latest configuration are accepted, and so are members of the committed one. An uncommitted
  *   removal can still be overwritten, even by the member that it removes.
- * - S2: The local log may be too far behind to contain the current leader. So the managers learned from the node's
- *   session are accepted too, until the log has committed the entry at which that list was valid.
- * - S3: Until this node has joined, only the session's list counts, because the log is replaying old configurations.
+ * - S2: The local log may be too far behind to list the current leader. The node's agent also receives a list of
+ *   managers from the leader's dispatcher, and those managers are accepted until the local log has caught up with that
+ *   list.
+ * - S3: Until the log contains the entry that added this node, only the dispatcher's list counts, because the log is
+ *   replaying old configurations.
  * - S4: Responses from a removed member are accepted while the leader is still informing it of its removal.
  * - S5: A member may come back after every manager it knew has been replaced. After ISOLATED_ELECTIONS election
  *   timeouts without contact, it follows a leader that appears in none of its configurations. The leader's certificate
@@ -25,14 +27,18 @@ import type { Raft } from "./raft.ts";
 export const NO_KNOWN_MANAGERS: NamedManagers = { nodeIds: [], asOf: 0 };
 
 /**
- * Reports whether the log contains the entry that added this node (I8). A node that starts with an empty log replays
- * old configurations, which may list it as a voter, and must not act on them.
+ * Reports whether this node's log contains the entry that added it to the cluster (invariant I8 in raft.ts). Until
+ * then, the node is replaying old configurations, which may list it as a voter from an earlier membership, and it must
+ * not act on them.
  */
 export function hasJoined(raft: Raft): boolean {
   return raft.joinedIndex !== undefined && lastIndex(raft.log) >= raft.joinedIndex;
 }
 
-/** Reports whether a message of this type from this sender is accepted (S1–S5). */
+/**
+ * Reports whether a Raft message of this type is accepted from this sender, according to rules S1 to S5 at the top of
+ * this file.
+ */
 export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]): boolean {
   const { log, named } = raft;
   const isJoined = hasJoined(raft);
@@ -44,7 +50,8 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
   if (isJoined && LEADER_MESSAGE_TYPES.has(type) && isAlone(raft) && !wasMember(raft, from))
     return true;
   if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;
-  // Accept the final handover from a leader whose own removal has just been committed.
+  // Accept the leadership handover (`timeout-now`) from the current leader even if it is no longer a member. It sends
+  // this message just after its own removal is committed.
   return type === "timeout-now" && raft.leaderId === from;
 }
 

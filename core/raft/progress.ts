@@ -29,12 +29,15 @@ export type SnapshotProgress = {
 };
 
 export type Progress = {
-  /** The member's addedAtIndex, which identifies this membership of the node (see messages.ts). */
+  /**
+   * The index of the log entry that added this member (`addedAtIndex`). It distinguishes this membership from earlier
+   * memberships of the same node.
+   */
   readonly epoch: number;
   state: "probe" | "replicate" | "snapshot";
   matchIndex: RaftIndex;
   nextIndex: RaftIndex;
-  /** In the probe state: an append has been sent and is awaiting its response. */
+  /** True if, in the `probe` state, an append has been sent and its response is outstanding. */
   isProbing: boolean;
   inflights: { lastIndex: RaftIndex; sizeBytes: number; sentTick: number }[];
   inflightBytes: number;
@@ -42,18 +45,24 @@ export type Progress = {
   activeTick: number;
   /** The highest commit index sent to the member. */
   commitSent: RaftIndex;
-  /** The highest read round that the member has acknowledged. */
+  /**
+   * The highest `readId` that the member has echoed in a heartbeat response. A linearizable read completes once a
+   * majority has echoed its ID.
+   */
   readAck: number;
-  /** A heartbeat is due with the next Ready. */
+  /** True if a heartbeat must be sent to this member with the next batch of outgoing messages. */
   isHeartbeatDue: boolean;
   snapshot?: SnapshotProgress;
   /**
-   * Set for a member removed at `index`. Replication continues until it learns of its removal, or until `untilTick`.
+   * Set if the log entry at `index` removed this member. The leader keeps replicating to the member until it has
+   * learned of its removal, or until `untilTick`.
    */
   leaving?: { index: RaftIndex; untilTick: number };
 };
 
-/** Creates the progress for a member whose log is unknown. The first probe tries `nextIndex`. */
+/**
+ * Creates the replication state for a member whose log is unknown. The first append sent to it starts at `nextIndex`.
+ */
 export function newProgress(nextIndex: RaftIndex, tick: number, epoch: number): Progress {
   return {
     epoch,

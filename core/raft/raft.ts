@@ -90,7 +90,10 @@ export const APPEND_BYTES_MAX = 1024 * 1024;
 /** Limits on the size of one batch passed to the state machine, and on the number of entries it has yet to apply. */
 export const APPLY_BATCH_BYTES_MAX = 4 * 1024 * 1024;
 export const APPLY_PENDING_MAX = 8192;
-/** An undecided election is retried no sooner than the election timeout divided by this number. */
+/**
+ * After an election without a winner, the next attempt starts no sooner than the election timeout divided by this
+ * number.
+ */
 const RETRY_SHARE = 5;
 
 export type RaftOptions = {
@@ -117,21 +120,26 @@ export type StoredRaft = {
 export type Role = "follower" | "pre-candidate" | "candidate" | "leader";
 
 export type RaftInput =
-  /** `isLate` means that the thread was stalled. Messages may be waiting unread, so this tick triggers no election. */
+  /**
+   * Advances Raft's clock. `isLate` is true if the thread was stalled. Messages may then be waiting unread, so the tick
+   * triggers no election.
+   */
   | { type: "tick"; isLate?: boolean }
   | { type: "message"; from: NodeId; message: Message }
   /**
-   * Without `requestId`, the outcome is not reported. With `term`, the proposal is accepted only in that term: a
-   * delayed proposal must not be appended after its sender has retried it with another leader.
+   * Proposes a log entry. Without `requestId`, the outcome is not reported. With `term`, the proposal is accepted only
+   * in that term, so that a delayed proposal is not appended after its sender has retried it with another leader.
    */
   | { type: "proposal"; requestId?: number; data: Uint8Array; term?: number | undefined }
   | { type: "conf-change"; requestId: number; change: MembershipChange }
   | { type: "read-index"; requestId: number }
   | { type: "transfer"; requestId: number; to?: NodeId }
-  /** The last Ready's batch has been persisted. */
+  /** Confirms that the batch from the last `takeReady` call has been written to disk. */
   | { type: "persisted" }
   | { type: "applied"; index: RaftIndex }
-  /** The host has stored a snapshot of the state at `index`. Entries before `keepFrom` can be compacted. */
+  /**
+   * Reports that a snapshot of the state at `index` has been stored. Entries before `keepFrom` can now be compacted.
+   */
   | {
       type: "snapshot-taken";
       index: RaftIndex;
@@ -140,7 +148,10 @@ export type RaftInput =
       keepFrom: RaftIndex;
     }
   | { type: "peer-unreachable"; nodeId: NodeId }
-  /** The current list of managers, received from the leader over the node's session instead of through the log. */
+  /**
+   * Provides the current list of managers, which this node's agent received from the leader's dispatcher. It can be
+   * newer than the configuration in the local log.
+   */
   | { type: "named"; managers: NamedManagers }
   /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
   | { type: "commit-notice" };
@@ -157,17 +168,23 @@ export type Rejection = { from: NodeId; fault: string | undefined };
 /** The changes to persist atomically, in the order of the fields. */
 export type PersistBatch = {
   hardState: HardState;
-  /** Replaces the stored snapshot. `pieces` is undefined if the host has already staged the chunks. */
+  /**
+   * A snapshot that replaces the stored one. `pieces` is undefined if its chunks were already written with
+   * `stageSnapshotPiece`.
+   */
   snapshot?: { meta: SnapshotMeta; pieces: Uint8Array[] | undefined };
-  /** The whole log is replaced by the snapshot. */
+  /** True if all stored log entries must be deleted, because the snapshot replaces them. */
   isLogCleared: boolean;
-  /** Entries up to this base are deleted. */
+  /** The log's new compaction point. Stored entries up to its index are deleted. */
   base?: LogBase;
   /** These entries replace all stored entries from the first one's index onwards. */
   entries: Entry[];
 };
 
-/** Work for the host, to be done in the order of the fields. After persisting a batch, the host steps `persisted`. */
+/**
+ * A batch of Raft output, which the caller (host.ts) must process in the order of the fields. After writing `persist`
+ * to disk, the caller passes the input `persisted` to `step`.
+ */
 export type Ready = {
   /** Messages that can be sent before the batch is persisted. */
   messagesBefore: OutgoingMessage[];
@@ -182,13 +199,13 @@ export type Ready = {
   isStatusChanged: boolean;
   /** Rejected messages, at most one per sender. */
   rejections: Rejection[];
-  /** This node's removal from the cluster has been committed. */
+  /** True if this node's removal from the cluster has been committed. */
   isRemoved: boolean;
 };
 
 type Waiter = { index: RaftIndex; term: number; requestId: number };
 type Transfer = {
-  /** The transfer's target. It becomes undefined once this node has stepped down. */
+  /** The node to which leadership is being transferred. It becomes undefined once this node has stepped down. */
   to: NodeId | undefined;
   requestId: number | undefined;
   startedTick: number;
@@ -201,7 +218,9 @@ export type Raft = {
   readonly nodeId: NodeId;
   term: number;
   votedFor: NodeId | undefined;
-  /** See HardState. */
+  /**
+   * The index of the log entry that added this node, or undefined if it is not known yet (see `HardState.joinedIndex`).
+   */
   joinedIndex: RaftIndex | undefined;
   role: Role;
   leaderId: NodeId | undefined;
@@ -211,7 +230,10 @@ export type Raft = {
   configuration: Configuration;
   configurationIndex: RaftIndex;
   voters: NodeId[];
-  /** The managers learned from the node's session (see peer-filter.ts). */
+  /**
+   * The list of managers that this node's agent received from the leader's dispatcher. Their messages are accepted even
+   * if the local log does not list them yet (peer-filter.ts).
+   */
   named: NamedManagers;
 
   /** The number of ticks since startup. Only differences are meaningful. */
@@ -220,7 +242,7 @@ export type Raft = {
   heardTick: number;
   electionElapsed: number;
   electionTimeout: number;
-  /** The connection to the leader broke, and no message from the leader has arrived since. */
+  /** True if the connection to the leader broke and no message from the leader has arrived since. */
   isLeaderSuspect: boolean;
   votes: Map<NodeId, boolean>;
 
@@ -234,7 +256,10 @@ export type Raft = {
   transfer: Transfer | undefined;
 
   waiters: Waiter[];
-  /** After leadership is lost, pending proposals fail at this tick. */
+  /**
+   * The tick at which pending proposals (`waiters`) fail, if this node has lost its leadership and still does not know
+   * their outcome.
+   */
   waitersUntilTick: number;
   reads: ReadState;
   incoming: IncomingSnapshot | undefined;
@@ -250,7 +275,10 @@ export type Raft = {
   isBaseChanged: boolean;
   isStatusChanged: boolean;
   rejections: Map<NodeId, Rejection>;
-  /** Set from the moment `takeReady` returns a batch until the `persisted` input. */
+  /**
+   * The state that is being written to disk. It is set from when `takeReady` returns a batch until the `persisted`
+   * input confirms the write.
+   */
   persisting: { hardState: HardState; lastIndex: RaftIndex } | undefined;
   /** The number of messages dropped because they were invalid or came from non-members. */
   droppedCount: number;
@@ -387,7 +415,7 @@ function stepTick(raft: Raft, isLate: boolean): void {
   }
   if (raft.role !== "leader") {
     expireWaiters(raft);
-    // The leader's messages may be queued behind this tick, so check again on the next one.
+    // This thread was stalled, so the leader's messages may be waiting unread. Do not start an election on this tick.
     if (isLate) return;
     // A sole voter does not need to wait for the election timeout.
     const isAlone = raft.voters.length === 1 && raft.voters[0] === raft.nodeId;
@@ -445,7 +473,8 @@ function suspectLeader(raft: Raft): void {
   if (raft.isLeaderSuspect) return;
   raft.isLeaderSuspect = true;
   const { heartbeatTicks, electionTicks, random } = raft.options;
-  // Other members reject pre-votes until they have missed two heartbeats, so wait for three.
+  // Wait for three heartbeat intervals, because the other members reject pre-votes until they have missed two
+  // heartbeats.
   const waitTicks = 3 * heartbeatTicks + Math.floor((random.next() * electionTicks) / 3);
   raft.electionTimeout = Math.min(raft.electionTimeout, raft.electionElapsed + waitTicks);
 }
@@ -453,8 +482,8 @@ function suspectLeader(raft: Raft): void {
 // ---- roles --------------------------------------------------------------------------------------
 
 /**
- * Reports whether this node may campaign. Voters may, and so may a node whose removal is not yet known to be committed,
- * because committing that entry may depend on it (thesis §4.2.2).
+ * Reports whether this node may start an election. A voter may. So may a node whose removal is not yet known to be
+ * committed, because committing that entry may require this node to lead (Raft thesis §4.2.2).
  */
 function canCampaign(raft: Raft): boolean {
   if (!hasJoined(raft)) return false;
@@ -467,7 +496,7 @@ function canCampaign(raft: Raft): boolean {
 }
 
 function becomeFollower(raft: Raft, term: number, leaderId: NodeId | undefined): void {
-  assert(term >= raft.term, `Term ${term} is lower than the current term ${raft.term}`); // I1
+  assert(term >= raft.term, `Term ${term} is lower than the current term ${raft.term}`);
   const wasLeader = raft.role === "leader";
   if (term !== raft.term) {
     raft.term = term;
@@ -553,11 +582,15 @@ function becomeLeader(raft: Raft): void {
     const before = configurationAt(log, raft.configurationIndex - 1).configuration;
     for (const member of before.members) trackRemovedMember(raft, member.nodeId);
   }
-  // Append a no-op, because entries from earlier terms commit only with one from this term (I3, paper §5.4.2, §8).
+  // Append a no-op entry, because entries from earlier terms can be committed only together with an entry from this
+  // term (Raft paper §5.4.2, §8).
   raft.noopIndex = appendAsLeader(raft, "normal", NO_BYTES);
 }
 
-/** Activates the last configuration in the log (I5) and, on a leader, updates the replication state to match. */
+/**
+ * Makes the last configuration in the log the active one, even if it is not committed yet. On a leader, it also updates
+ * the per-member replication state to match.
+ */
 function useConfiguration(raft: Raft): void {
   const { index, configuration } = configurationAt(raft.log, lastIndex(raft.log));
   raft.configuration = configuration;
@@ -579,9 +612,12 @@ function useConfiguration(raft: Raft): void {
 }
 
 /**
- * Keeps replicating to a removed member for a while, without counting it, so that it learns of its removal. The member
- * may already have deleted its log. With its old epoch it would then consider itself joined and act on old
- * configurations, such as one in which it is the only voter, so it is sent LEAVING_EPOCH instead.
+ * Keeps replicating to a removed member for a while, without counting it towards quorum, so that it learns of its
+ * removal.
+ *
+ * Messages normally carry the index of the entry that added the receiver (`epoch`). A removed member is sent
+ * LEAVING_EPOCH instead, because it may already have deleted its log. With the real index it would consider itself a
+ * member again while replaying the log, and act on old configurations, such as one in which it is the only voter.
  */
 function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
@@ -594,7 +630,10 @@ function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   raft.progress.set(nodeId, progress);
 }
 const LEAVING_ELECTIONS = 10;
-/** The epoch sent to a removed member. No log reaches it, so `hasJoined` stays false if the member's log is gone. */
+/**
+ * The value sent to a removed member in place of the index of the entry that added it. No log ever reaches this index,
+ * so a member that has deleted its log never considers itself joined again (`hasJoined`).
+ */
 const LEAVING_EPOCH = Number.MAX_SAFE_INTEGER;
 
 // ---- messages -----------------------------------------------------------------------------------
@@ -669,7 +708,7 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
     case "pre-vote":
       return true; // A pre-vote asks about a future term and changes no state.
     case "pre-vote-response":
-      if (message.isGranted) return true; // A grant carries the requested term.
+      if (message.isGranted) return true; // A granted pre-vote only echoes the requested term.
       break;
     case "vote":
       // Leader stickiness: a member in contact with a leader ignores vote requests (thesis §4.2.3, §6.2), so a removed
@@ -704,7 +743,8 @@ function admitHigherTerm(raft: Raft, from: NodeId, message: Message): boolean {
 }
 
 function hasLeaderContact(raft: Raft): boolean {
-  // A leader steps down through its own CheckQuorum, not because of vote requests.
+  // A leader counts as in contact with itself, so it ignores vote requests. It steps down only when a majority stops
+  // responding.
   if (raft.role === "leader") return true;
   const { electionTicks, heartbeatTicks } = raft.options;
   const silentTicksMax = raft.isLeaderSuspect ? 2 * heartbeatTicks : electionTicks;
@@ -732,8 +772,8 @@ function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote"
     ? message.term > raft.term
     : raft.votedFor === from || (raft.votedFor === undefined && raft.leaderId === undefined);
   const isGranted =
-    isFree && // I1
-    hasJoined(raft) && // I8
+    isFree && // One vote per term (invariant I1).
+    hasJoined(raft) && // No vote before this node has joined (invariant I8).
     (isForced || !hasLeaderContact(raft)) &&
     isUpToDate(raft.log, message);
   if (isPreVote) {
@@ -777,7 +817,8 @@ function recordLeaderContact(raft: Raft, from: NodeId, epoch: number): boolean {
     drawElectionTimeout(raft);
   }
   raft.electionElapsed = 0;
-  // Until this node has joined, use the current leader's epoch: an earlier leader's addition may have been lost.
+  // `epoch` is the index of the entry that added this node. Until the log contains that entry, take the index from the
+  // current leader, because an earlier leader's entry may have been lost.
   if (!hasJoined(raft)) raft.joinedIndex = epoch;
   return true;
 }
@@ -820,7 +861,7 @@ function hasConfiguration(entries: readonly Entry[]): boolean {
 
 function stepHeartbeat(raft: Raft, from: NodeId, message: MessageOf<"heartbeat">): void {
   const { log } = raft;
-  // The leader never sends a commit index beyond the part of this log that it knows to match.
+  // A correct leader never sends a commit index beyond the end of this node's log, so ignore such a value.
   if (message.commitIndex > lastIndex(log)) raft.droppedCount++;
   else commitTo(raft, message.commitIndex);
   if (message.removedAtIndex > 0) raft.removedAtIndex = message.removedAtIndex;
@@ -833,7 +874,10 @@ function stepHeartbeat(raft: Raft, from: NodeId, message: MessageOf<"heartbeat">
   });
 }
 
-/** Receives a snapshot chunk, and installs the snapshot once complete. Source: Raft paper §7, plus windowing. */
+/**
+ * Receives a snapshot chunk from the leader, and installs the snapshot once all chunks have arrived. Source: Raft paper
+ * §7, extended to allow several chunks in flight.
+ */
 function stepSnapshotPiece(raft: Raft, from: NodeId, message: MessageOf<"snapshot-piece">): void {
   const { log, term } = raft;
   const { epoch, snapshot: meta } = message;
@@ -917,7 +961,7 @@ function stepFollowerMessage(
       const { snapshot } = progress;
       if (snapshot?.index !== message.snapshotIndex || !snapshot) return;
       if (message.nextPiece !== snapshot.ackedPieces) snapshot.progressTick = raft.tick;
-      // A receiver that has restarted starts again at chunk 0, so the position can also move backwards.
+      // A follower that has restarted asks for chunk 0 again, so the next chunk to send can also move backwards.
       if (message.nextPiece < snapshot.ackedPieces) snapshot.nextPiece = message.nextPiece;
       snapshot.ackedPieces = Math.min(message.nextPiece, snapshot.pieceCount);
       snapshot.nextPiece = Math.max(snapshot.nextPiece, snapshot.ackedPieces);
@@ -940,7 +984,8 @@ function stepAppendResponse(raft: Raft, from: NodeId, progress: Progress, index:
     if (progress.matchIndex < wanted && progress.matchIndex < log.base.index) return;
     becomeReplicate(progress);
   } else if (progress.state === "probe") {
-    // The response to a probe also ends probing if it only confirms the known match index.
+    // The follower's log matches, so start pipelining appends, even if the response only confirms the match index that
+    // was already known.
     if (isNews || index === progress.matchIndex) becomeReplicate(progress);
   } else {
     freeInflights(progress, index);
@@ -981,7 +1026,10 @@ function stepHeartbeatResponse(
   }
 }
 
-/** Advances the commit index to the last entry of this term that a majority has persisted (I3, I4). */
+/**
+ * Advances the commit index to the last entry that a majority has persisted, provided that the entry is from the
+ * current term (Raft paper §5.4.2).
+ */
 function advanceCommit(raft: Raft): void {
   if (raft.role !== "leader") return;
   const { log } = raft;
@@ -1016,11 +1064,12 @@ function commitTo(raft: Raft, index: RaftIndex): void {
       const entry = entryAt(log, i);
       if (entry) raft.uncommittedBytes -= entrySizeBytes(entry);
     }
-    // Entries from earlier terms were never added to the counter, so it could go negative.
+    // Committed entries from earlier terms were never added to `uncommittedBytes`, so subtracting them could make it
+    // negative.
     raft.uncommittedBytes = Math.max(0, raft.uncommittedBytes);
   }
   const { configurationIndex } = raft;
-  // The status changes when a configuration is committed.
+  // Committing a membership change must be reported as a change of the Raft status.
   if (log.commitIndex < configurationIndex && index >= configurationIndex) {
     raft.isStatusChanged = true;
   }
@@ -1046,14 +1095,15 @@ function appendAsLeader(raft: Raft, type: Entry["type"], data: Uint8Array): Raft
   return index;
 }
 
-/** Sends each member the appends and snapshot chunks that its window allows, and any heartbeat that is due. */
+/** Sends each member as many entries and snapshot chunks as flow control allows, and any heartbeat that is due. */
 function replicate(raft: Raft): void {
   const last = lastIndex(raft.log);
   for (const [nodeId, progress] of raft.progress) {
     while (progress.nextIndex <= last && canAppend(progress)) {
       if (!sendAppend(raft, nodeId, progress)) break;
     }
-    // Probe even without new entries, to find where the log of a member that has not responded yet ends.
+    // If the member has not acknowledged anything yet, send an append even without new entries, to find out where its
+    // log ends.
     if (progress.state === "probe" && progress.matchIndex === 0 && !progress.isProbing) {
       sendAppend(raft, nodeId, progress);
     }
@@ -1237,7 +1287,8 @@ function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: n
     return;
   }
   const { log } = raft;
-  // I5. Source: thesis §4.1 and its correction ("bug in single-server membership changes", 2015).
+  // Allow a membership change only once the previous change and an entry of this leader's term are committed. Source:
+  // Raft thesis §4.1 and its correction ("bug in single-server membership changes", 2015).
   if (log.commitIndex < raft.noopIndex || log.commitIndex < raft.configurationIndex) {
     refuse(raft, requestId, {
       code: "busy",
@@ -1293,13 +1344,13 @@ function flushReads(raft: Raft): void {
     }
     return;
   }
-  if (log.commitIndex < raft.noopIndex) return; // R1
+  if (log.commitIndex < raft.noopIndex) return; // First commit an entry in this term.
   if (!openRound(reads, log.commitIndex)) return;
   for (const progress of raft.progress.values()) progress.isHeartbeatDue = true;
   confirmReads(raft);
 }
 
-/** Completes the read rounds for which a majority has acknowledged a heartbeat sent after the round began (I6). */
+/** Completes the pending reads for which a majority has acknowledged a heartbeat that was sent after the read began. */
 function confirmReads(raft: Raft): void {
   if (raft.reads.rounds.length === 0) return;
   const confirmedId = quorumValue(raft.voters, (voter) =>
@@ -1504,7 +1555,8 @@ export function takeReady(raft: Raft): Ready | undefined {
   const restored = persist?.isLogCleared ? persist.snapshot : undefined;
   const restore = restored?.pieces ? { meta: restored.meta, pieces: restored.pieces } : undefined;
   if (restore) {
-    // The state machine works in order, so all entries passed to it from now on follow the snapshot.
+    // The state machine handles messages in order, so it will have restored the snapshot before it applies any later
+    // entry. Count the snapshot as applied now.
     raft.log.handedIndex = restore.meta.index;
     raft.log.appliedIndex = restore.meta.index;
   }
@@ -1571,8 +1623,9 @@ function takeBatch(raft: Raft): PersistBatch | undefined {
 }
 
 /**
- * Splits the outbox into messages to send before and after the batch is persisted. Only a leader's replication messages
- * for an already persisted term can go first (I1, I4).
+ * Splits the outgoing messages into those that can be sent before the batch is persisted and those that must wait. Only
+ * a leader's replication messages can go first, and only if its term is already on disk. Votes and acknowledgements
+ * must wait.
  */
 function splitMessages(
   raft: Raft,
@@ -1596,7 +1649,7 @@ function takeCommitted(raft: Raft): Entry[] {
   const { log } = raft;
   const to = Math.min(
     log.commitIndex,
-    log.persistedIndex, // I4: an applied entry must survive a crash.
+    log.persistedIndex, // Apply only entries that will survive a crash.
     log.appliedIndex + APPLY_PENDING_MAX,
   );
   if (to <= log.handedIndex) return [];

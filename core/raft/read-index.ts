@@ -24,15 +24,21 @@ export type ReadRound = { id: number; index: RaftIndex; reads: Read[] };
 export type ForwardedReads = { readId: number; reads: LocalRead[]; sentTick: number | undefined };
 
 export type ReadState = {
-  /** Reads that have not yet been added to a round or forwarded. */
+  /**
+   * Reads that are waiting to be processed: a leader has not yet sent a heartbeat for them, or a follower has not yet
+   * forwarded them.
+   */
   queue: Read[];
-  /** On a leader: the rounds waiting for a majority, in ascending order of ID. */
+  /**
+   * On a leader: the batches of reads ("rounds") that wait for a majority to acknowledge a heartbeat, in ascending
+   * order of ID.
+   */
   rounds: ReadRound[];
   lastRoundId: number;
   /** On a follower: the requests waiting for the leader's response. */
   forwards: ForwardedReads[];
   lastReadId: number;
-  /** The total number of reads in the three lists. */
+  /** The total number of reads in `queue`, `rounds` and `forwards`. */
   count: number;
 };
 
@@ -49,7 +55,10 @@ export function queueRead(state: ReadState, read: Read): boolean {
   return true;
 }
 
-/** Moves the leader's queued reads into a new round. Returns undefined if the queue is empty. */
+/**
+ * Moves the leader's queued reads into a new batch (a "round"), which one heartbeat exchange will confirm. Returns
+ * undefined if the queue is empty.
+ */
 export function openRound(state: ReadState, commitIndex: RaftIndex): ReadRound | undefined {
   if (state.queue.length === 0) return undefined;
   const round = { id: ++state.lastRoundId, index: commitIndex, reads: state.queue };
@@ -58,7 +67,10 @@ export function openRound(state: ReadState, commitIndex: RaftIndex): ReadRound |
   return round;
 }
 
-/** Removes and returns the rounds up to `confirmedId`, which a majority has confirmed. */
+/**
+ * Removes and returns the batches of reads with IDs up to `confirmedId`, for which a majority has confirmed this node's
+ * leadership.
+ */
 export function takeConfirmedRounds(state: ReadState, confirmedId: number): ReadRound[] {
   let confirmedCount = 0;
   for (const round of state.rounds) {
@@ -88,7 +100,10 @@ export function takeDueForwards(
   return due;
 }
 
-/** Removes and returns the reads that a response from the leader completes. An unknown or late ID matches none. */
+/**
+ * On a follower: removes and returns the reads that were forwarded to the leader under `readId`. Returns an empty list
+ * if the ID is unknown, as for a late response.
+ */
 export function takeForward(state: ReadState, readId: number): LocalRead[] {
   const at = state.forwards.findIndex((forward) => forward.readId === readId);
   if (at < 0) return [];
@@ -98,7 +113,10 @@ export function takeForward(state: ReadState, readId: number): LocalRead[] {
   return reads;
 }
 
-/** Requeues local reads after a change of role or leader. Forwarded reads are dropped, since their senders retry. */
+/**
+ * Requeues this node's own pending reads after a change of role or leader. Reads received from followers are dropped,
+ * because the followers retry them.
+ */
 export function restartReads(state: ReadState): void {
   state.queue = [
     ...state.forwards.flatMap((forward) => forward.reads),

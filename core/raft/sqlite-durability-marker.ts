@@ -10,18 +10,23 @@ import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { isOutOfSpace } from "../sqlite-disk-full.ts";
 import { crc32 } from "./checksum.ts";
 
-const MAGIC = 0x73686f77; // "show"
+const MAGIC = 0x73686f77; // "show" in ASCII.
 const BYTES = 16;
 
 export type DurabilityMarker = {
-  /** The count read on opening, or undefined if the file was new or unreadable. */
+  /**
+   * The number of committed write batches that the file held when it was opened, or undefined if the file was new or
+   * unreadable.
+   */
   readonly batchCount: number | undefined;
-  /** Records the count. Call it only after that many batches are on disk. */
+  /**
+   * Writes the number of committed batches to the file. Call it only after that many batches are on disk in raft.db.
+   */
   record(batchCount: number): void;
   close(): void;
 };
 
-/** Opens or creates the file. */
+/** Opens or creates the file that records how many write batches raft.db has committed. */
 export function openDurabilityMarker(path: string): DurabilityMarker {
   const file = openExisting(path) ?? openSync(path, "w+", 0o600);
   const bytes = new Uint8Array(BYTES);

@@ -63,11 +63,17 @@ import { openDurabilityMarker, type DurabilityMarker } from "./sqlite-durability
 
 const FILE_NAME = "raft.db";
 const DURABILITY_MARKER_NAME = "witness";
-/** The marker file that records why this log must no longer be used. */
+/**
+ * The name of the file that is created when raft.db is found to be corrupt. It contains the reason, and keeps the log
+ * from being opened again.
+ */
 const MARK_NAME = "damaged";
 /** "shol" in ASCII. It identifies the database as a shoal Raft log. */
 const APPLICATION_ID = 0x73686f6c;
-/** Version 2 added the batch count to the state row. Version 3 added encrypted entries and snapshots. */
+/**
+ * The format version of raft.db. Version 2 added the batch count to the state row. Version 3 added encrypted entries
+ * and snapshots.
+ */
 export const FORMAT_VERSION = 3;
 /** The flag added to an entry's type when its data is encrypted. */
 const SEALED = 16;
@@ -121,7 +127,10 @@ const STEPS: readonly MigrationStep[] = [
 
 export type SqliteLog = LogStorage & {
   readonly stored: StoredRaft;
-  /** Describes the data loss that `acceptLoss` tolerated, for the operator. */
+  /**
+   * A description of the data that was lost, for the operator. It is set only if the log was opened with `acceptLoss`
+   * and data was missing or corrupt.
+   */
   readonly lost: string | undefined;
   close(): void;
 };
@@ -149,7 +158,10 @@ type StateRow = {
 export type OpenOptions = {
   dir: string;
   nodeId: NodeId;
-  /** Returns a batch to write on opening, if any. `isEmpty` means the log is new. If it throws, the file is closed. */
+  /**
+   * Called on opening, and returns an initial batch to write, if any. `isEmpty` is true if the log is new. If the
+   * callback throws, the file is closed.
+   */
   begin?: (stored: StoredRaft, isEmpty: boolean) => PersistBatch | undefined;
   /**
    * Opens the readable part of the log even if acknowledged data is lost. Use it only for a sole manager: with peers,
@@ -186,7 +198,8 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
     const { db, hasTornTail } = openFile(dir, loss);
     const witness = openDurabilityMarker(join(dir, DURABILITY_MARKER_NAME));
     try {
-      // Remove the frames of an interrupted batch, so that they cannot end up after newer frames.
+      // A crash left a partial transaction at the end of the WAL. Truncate the WAL, so that its leftover frames cannot
+      // end up behind newer ones and look like corruption.
       if (hasTornTail) db.run("PRAGMA wal_checkpoint(TRUNCATE)");
       const log = serve(db, witness, options, loss);
       rmSync(join(dir, MARK_NAME), { force: true });
@@ -323,7 +336,8 @@ function serve(
     throw new ClusterError(
       "failed-precondition",
       `Cannot open "${path}": it is encrypted with key ${row.sealedBy}, but this manager has ${sealer ? `key ${sealer.keyId}` : "no key"}; restore pki/storage-key, or force this node to leave the cluster and join again`,
-      // Treat it like corruption, so that the manager is rebuilt from its peers. A sole manager keeps the file.
+      // Flag a wrong key as corruption, so that the agent rebuilds this manager from its peers. A sole manager has no
+      // peers and keeps the file.
       { details: { isDamaged: true } },
     );
   }
@@ -357,10 +371,13 @@ function serve(
   } else {
     witness.record(known);
   }
-  // Delete the chunks of any snapshot that was staged but never activated.
+  // Delete the chunks of any snapshot that was partly written but never took effect.
   statements.deleteOtherPieces.run(stored.snapshot?.index ?? 0);
 
-  /** Wraps every later access to the file, and writes the marker file if the access finds corruption. */
+  /**
+   * Runs an operation on raft.db. If the operation finds corruption, this records it in the `damaged` file, so that the
+   * next start fails too.
+   */
   const guard = <T>(work: () => T): T => {
     try {
       return work();
@@ -397,7 +414,10 @@ function serve(
   };
 }
 
-/** Records the corruption, best effort. Without the marker, the next start has to detect the corruption again. */
+/**
+ * Records the corruption in the `damaged` file, ignoring write errors. If the write fails, the next start has to detect
+ * the corruption again.
+ */
 function writeMark(dir: string, what: string): void {
   try {
     writeFileSync(join(dir, MARK_NAME), `corruption found at run time: ${what}`, { mode: 0o600 });
@@ -406,7 +426,10 @@ function writeMark(dir: string, what: string): void {
   }
 }
 
-/** The fields of the state row that carry over from one batch to the next. */
+/**
+ * The parts of raft.db's state that are remembered between write batches, because each batch rewrites the whole state
+ * row.
+ */
 type Kept = {
   base: LogBase;
   snapshot: SnapshotMeta | undefined;
@@ -476,7 +499,10 @@ function insertPiece(
   statements.insertPiece.run(index, piece, stored, crc32(stored), sealer ? 1 : 0);
 }
 
-/** Returns the sealer for encrypted data. Opening the log has already checked that the state row's key is present. */
+/**
+ * Returns the cipher needed to read an encrypted record. It must exist, because opening the log has already checked
+ * that the storage key is present.
+ */
 function sealerOf(sealer: RowSealer | undefined): RowSealer {
   assert(sealer !== undefined, "Found encrypted data, but no storage key");
   return sealer;
@@ -651,7 +677,8 @@ function checkPieces(
   for (let piece = 0; piece < pieceCount; piece++) {
     const [row] = selectOnce<{ data: Uint8Array; checksum: number }>(db, sql, index, piece);
     if (row && crc32(row.data) === row.checksum) continue;
-    // This loss can be accepted: the snapshot is needed only if state.db or another manager is behind it.
+    // Report this as a tolerable loss instead of throwing: the snapshot is needed only if state.db or another manager
+    // is behind it.
     loss.found(`piece ${piece} of snapshot ${index} does not match its checksum`);
   }
 }

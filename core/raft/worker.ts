@@ -47,8 +47,8 @@ import {
 } from "./sqlite-log.ts";
 
 /**
- * The commit index normally travels with the next append. If none follows within this time, it is sent in a heartbeat.
- * Sending it immediately would double the number of messages under load.
+ * How long the leader waits before it sends a new commit index in a separate heartbeat. The commit index normally
+ * travels with the next append; sending it immediately would double the number of messages under load.
  */
 const COMMIT_NOTICE_MS = 1;
 
@@ -66,7 +66,10 @@ type Worker = {
   waiters: Map<number, Waiter>;
   nextRequestId: number;
   isTurnScheduled: boolean;
-  /** The log is about to be closed, so an already scheduled turn must not run. */
+  /**
+   * True once the worker is stopping. The log is about to be closed, so an already scheduled loop iteration must not
+   * run.
+   */
   isStopped: boolean;
   noticeTimer: NodeJS.Timeout | undefined;
   tickTimer: NodeJS.Timeout | undefined;
@@ -79,7 +82,7 @@ type ConsensusWorkerDeps = {
   snapshotFault?: (data: Uint8Array) => string | undefined;
 };
 
-/** Serves ConsensusInput in this worker thread. */
+/** Starts the consensus worker in this thread, and handles the main thread's `ConsensusInput` messages. */
 export function startConsensusWorker(outside: ConsensusWorkerDeps = {}): void {
   useNativeCrc32(nativeCrc32);
   let worker: Worker | undefined;
@@ -123,7 +126,8 @@ async function open(
   const last = log.stored.base.index + log.stored.entries.length;
   if (appliedIndex > last && mayLose(init)) {
     log = await adoptState(log, line, state, () => {
-      // The first openLog has already appended the forced configuration.
+      // Reopen without `forceNewCluster`, because the first openLog call has already appended the single-member
+      // configuration.
       const { forceNewCluster: _, ...rest } = init;
       return openLog({ ...rest, acceptLoss: true }, room);
     });
@@ -188,11 +192,17 @@ async function open(
 
 type StateChannel = {
   appliedIndex: RaftIndex;
-  /** Sets the handler for the messages after `opened`, and passes it any that are already queued. */
+  /**
+   * Sets the handler for the state worker's messages that follow its `opened` message, and passes the handler any that
+   * are already queued.
+   */
   serve(handler: (message: StateToConsensus) => void): void;
 };
 
-/** Waits for `opened`. It keeps a single listener, because a port can lose messages while listeners are swapped. */
+/**
+ * Waits for the state worker's first message, `opened`. One listener stays on the port throughout, because a port can
+ * lose messages while listeners are swapped.
+ */
 function openedState(state: MessagePort): Promise<StateChannel> {
   return new Promise((resolve) => {
     const early: StateToConsensus[] = [];
@@ -220,7 +230,8 @@ function openedState(state: MessagePort): Promise<StateChannel> {
 }
 
 /**
- * Reports that the disk is full or has space again. The thread is about to block, so it also stops acting as leader.
+ * Tells the main thread that the disk is full or has space again. On a full disk this thread is about to block, so it
+ * also tells the state worker that this node is no longer the leader.
  */
 function reportDiskFull(
   server: WorkerServer<ConsensusOutput>,
@@ -238,7 +249,7 @@ function reportDiskFull(
   const { leaderId: _, ...rest } = status;
   server.notify({ type: "status-changed", status: { ...rest, isLeader: false } });
   if (!host.reportedLeadership.isLeader) return;
-  // If this node is still the leader when the turn ends, its leadership is reported again.
+  // If this node is still the leader once the write succeeds, the Raft loop reports its leadership again.
   host.reportedLeadership = { isLeader: false, term: status.term, leaderId: undefined };
   host.ports.state.leadership(host.reportedLeadership);
 }
@@ -458,7 +469,10 @@ function push(worker: Worker, input: HostInput): void {
   scheduleTurn(worker);
 }
 
-/** Schedules a turn after all messages that have already arrived, so that they share one fsync. */
+/**
+ * Schedules a Raft loop iteration to run after all messages that have already arrived are queued, so that they share
+ * one fsync.
+ */
 function scheduleTurn(worker: Worker): void {
   if (worker.isTurnScheduled || worker.isStopped) return;
   worker.isTurnScheduled = true;
@@ -503,7 +517,7 @@ function stop(worker: Worker): void {
   worker.isStopped = true;
   worker.lines?.close();
   worker.state.close();
-  // Deferred, so that the response to `stop`, which is posted from a microtask, is sent first.
+  // Exit on a later tick, so that the response to `stop`, which is posted from a microtask, is sent first.
   setImmediate(() => {
     worker.log.close();
     worker.server.exit();

@@ -1,6 +1,6 @@
 /**
- * Detects that an unschedulable task is blocked only by its predecessor in the slot, which holds the port, the memory
- * or the last place under `--replicas-max-per-node`.
+ * Detects that a task cannot be scheduled only because of the old task in its slot, which holds the host port or the
+ * memory, or fills `--replicas-max-per-node`.
  */
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
@@ -9,7 +9,7 @@ import { hostPortsOf, type NodeInfo, reservationsOf } from "../placement/node-in
 import type { PlanInput } from "../store/plan.ts";
 import { observeCapacity } from "./reserved-capacity.ts";
 
-/** Caches the nodes' free capacity per plan, because computing it takes O(tasks). */
+/** Caches the nodes' free capacity for the duration of one orchestrator run, because computing it takes O(tasks). */
 const rooms = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
 
 function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
@@ -18,7 +18,10 @@ function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
   return known;
 }
 
-/** Reports whether `newcomer` could be scheduled if `old` stopped. Pass the same `plan` object throughout a round. */
+/**
+ * Reports whether `newcomer` could be scheduled if `old` stopped. Pass the same `plan` object throughout one
+ * orchestrator run, because it is the key for cached node capacities.
+ */
 export function isBlockedByPredecessor(plan: PlanInput, newcomer: Task, old: Task): boolean {
   // Consider only tasks that the scheduler has already rejected.
   if (newcomer.status.state !== "pending" || newcomer.status.err === undefined) return false;

@@ -8,7 +8,7 @@
  * 3. Slots that fit are served first. The others reserve the remainder, so that freed capacity goes to them next,
  *    unless the node is too small for them altogether.
  *
- * Reservations are not stored. They are derived from `Service.slots` and the tasks in every round.
+ * Reservations are not stored. They are derived from `Service.slots` and the tasks in every run of the scheduler.
  */
 import type { NodeId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
@@ -27,7 +27,10 @@ import {
   reservationsOf,
 } from "../placement/node-info.ts";
 
-/** Like `observeNodes`, but also deducts the capacity reserved for stateful slots. */
+/**
+ * Returns each node's free resources and task counts, like `observeNodes`, but also deducts the capacity reserved for
+ * stateful slots pinned to the node.
+ */
 export function observeCapacity(
   view: ClusterView,
   nowMs: UnixMs,
@@ -59,8 +62,8 @@ export function observeCapacity(
 }
 
 /**
- * Releases the reservation for the task's own slot, so that the task can use it. Returns a function that restores the
- * reservation, for when the task is not placed after all.
+ * Releases the capacity that the node has reserved for the task's own stateful slot, so that the task can use it.
+ * Returns a function that restores the reservation if the task is not placed after all.
  */
 export function releaseSlotReservation(
   info: NodeInfo,
@@ -95,7 +98,8 @@ function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
     const homeId = wanted.has(slot) ? pinnedNodeOf(view, service, slot, nowMs) : undefined;
     if (homeId === undefined) return [];
     const there = inSlot.filter((task) => task.nodeId === homeId && occupies(task));
-    // The slot's current or next task is already on the node.
+    // No reservation is needed if the slot's current or next task is already on the node, because that task's resources
+    // are already counted.
     if (there.some(shouldRun)) return [];
     const next = inSlot.findLast(
       (task) => shouldRun(task) && !taskStateAtLeast(task.status.state, "assigned"),

@@ -60,7 +60,8 @@ export const planSchedule: Planner = (input) => {
       placeOnPinnedNode(draft, task, home);
       continue;
     }
-    // With a per-node replica limit, the result depends on which task is being replaced, so group by that too.
+    // With a per-node replica limit, the suitable nodes depend on which old task is being replaced, so include that
+    // task in the grouping key.
     const place = task.spec.Placement?.MaxReplicas ? `/${task.replaces ?? ""}` : "";
     const key = `${failureKey(task.serviceId, task.specVersion)}${place}`;
     const group = groups.get(key);

@@ -22,7 +22,10 @@ export type Branch = {
   taskCount: number;
   candidateCount: number;
   children: Map<string, Branch>;
-  /** Leaves only: a binary heap by `compareCandidates`, the best one first. */
+  /**
+   * In a leaf: the suitable nodes, as a binary heap ordered by `compareCandidates` with the best node first. Empty in
+   * other branches.
+   */
   candidates: Candidate[];
 };
 
@@ -49,7 +52,7 @@ export function buildTree(
   return root;
 }
 
-/** The best node, or `undefined` when none is left. O(branches). */
+/** Returns the best node for the next task, or undefined if no suitable node is left. It runs in O(branches). */
 export function choose(root: Branch): Candidate | undefined {
   let branch = root;
   while (branch.children.size > 0) {
@@ -65,8 +68,8 @@ export function choose(root: Branch): Candidate | undefined {
 }
 
 /**
- * Records a task placed on the candidate that `choose` last returned, and drops the candidate if it is now full. No
- * other candidate may have changed. It runs in O(log nodes).
+ * Records that a task was placed on `candidate`, which must be the node that `choose` last returned, and removes that
+ * node from the tree unless `isStillSuitable`. No other node's counts may have changed since. It runs in O(log nodes).
  */
 export function place(
   root: Branch,
@@ -103,7 +106,10 @@ function sink(heap: Candidate[], place: number): void {
   }
 }
 
-/** Prefers fewer recent failures (from FAILURES_MAX up), then fewer tasks of the service, fewer tasks, and lower ID. */
+/**
+ * Orders nodes from best to worst. It prefers fewer recent failures (only if either node has at least FAILURES_MAX),
+ * then fewer tasks of the service, then fewer tasks in total, then the lower node ID.
+ */
 export function compareCandidates(a: Candidate, b: Candidate): number {
   if (a.failureCount >= FAILURES_MAX || b.failureCount >= FAILURES_MAX) {
     if (a.failureCount !== b.failureCount) return a.failureCount - b.failureCount;

@@ -40,13 +40,13 @@ export type NodeReason = {
 export type NodeVerdict = {
   nodeId: NodeId;
   hostname: string;
-  /** Empty if the node could take the task. */
+  /** The reasons why the node cannot run the task. Empty if it can. */
   reasons: NodeReason[];
 };
 
 /**
- * Returns a verdict for every node, easiest to fix first. For a global task or a pinned slot, it returns only the
- * verdict for that node.
+ * Explains for every node whether it can run the task, with the nodes that are easiest to fix first. For a global task
+ * or a pinned stateful slot, only the task's own node is returned.
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
@@ -64,7 +64,10 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
   return nearestFirst(verdicts);
 }
 
-/** Returns a verdict for every node as the target of moving a stateful slot, ignoring the slot's current tasks. */
+/**
+ * Explains for every node whether a stateful slot could be moved to it. The resources used by the slot's current tasks
+ * count as free.
+ */
 export function moveVerdicts(
   view: ClusterView,
   service: Service,
@@ -135,7 +138,10 @@ function pinnedNodeReason({ serviceName, slot }: Task): NodeReason {
   };
 }
 
-/** Estimates the effort of fixing a node. An unavailable node, for example, costs more than a missing label. */
+/**
+ * Estimates the effort needed to make a node suitable for the task. An unavailable node, for example, costs more than a
+ * missing label.
+ */
 function costOf(verdict: NodeVerdict): number {
   let cost = 0;
   for (const { filter } of verdict.reasons) cost += FAR.has(filter) ? 10 : 1;

@@ -48,7 +48,10 @@ export type UpdateAction = {
     set: Partial<Omit<Tables[T], Meta | "id">>;
     /** Top-level optional fields to remove. */
     unset?: string[];
-    /** Keeps a service's specVersion unchanged, for a spec that has only been re-encrypted. */
+    /**
+     * If true, a service's specVersion stays unchanged although `spec` is set. It is used when the spec has only been
+     * re-encrypted.
+     */
     isSameSpec?: true;
   };
 }[TableName];
@@ -74,7 +77,10 @@ export type Proposal = {
   /** `all`: one rejected action rejects the whole proposal. `each`: rejected actions are skipped (used by planners). */
   mode: "all" | "each";
   actions: StoreAction[];
-  /** Every manager computes a digest of its state after this entry (agent/manager/state-check.ts). */
+  /**
+   * If true, every manager computes a digest of its state after applying this entry, so that the states can be compared
+   * (agent/manager/state-check.ts).
+   */
   isCheck?: true;
   /** The user who requested the change, for the event log. It is absent for the managers' own changes. */
   by?: string;
@@ -94,7 +100,7 @@ export type Outcome =
       details?: Record<string, unknown>;
     };
 
-/** An item of the change feed. `object` is the new state, or the last state if the object was removed. */
+/** Describes one applied change to an object. `object` is its new state, or its last state if it was removed. */
 export type Change = {
   [T in TableName]: {
     index: RaftIndex;

@@ -181,8 +181,9 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
         return unreachable(action);
     }
   } catch (error) {
-    // A failed assertion must crash the thread. Any other error is a TypeError from reading a malformed object, which
-    // every replica throws before the first write (see RowStore.put).
+    // A failed assertion is a bug and must crash the thread. Any other error comes from reading a malformed object.
+    // Every replica throws that error before changing anything (see RowStore.put), so the action can safely be
+    // rejected.
     if (error instanceof AssertionError) throw error;
     return invalid(`Invalid action: its object is malformed: ${String(error)}`);
   }
@@ -219,7 +220,7 @@ function applyCreate(rows: RowStore, action: CreateAction, context: Context): Re
     updatedAtMs: context.atMs,
     ...(table === "service" ? { specVersion: context.index } : {}),
   };
-  // A draft plus these fields is a complete object, but TypeScript cannot correlate the two unions.
+  // The cast is safe: `filled` is a complete object of `table`, but TypeScript cannot correlate the two union types.
   return write(rows, table, filled as Tables[TableName], "create", context);
 }
 
@@ -282,8 +283,9 @@ function applyTaskStatus(
 }
 
 /**
- * Merges a reported status into the stored one. It keeps two details that task history shows and that a later report
- * lacks: the container, which has been removed by then, and a manager's reason for stopping the task.
+ * Merges a reported status into the stored one. Two details shown in the task history are kept if the new report lacks
+ * them: the container (which the node may already have removed), and the error with which a manager explained why it
+ * stopped the task.
  */
 export function mergeStatus(before: TaskStatus, next: TaskStatus): TaskStatus {
   const merged = { ...next };

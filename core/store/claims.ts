@@ -13,13 +13,16 @@ import { isTaskDead, TASK_STATE_ORDER, type Task, type TaskSpec } from "../objec
 import type { TableName, Tables } from "./action.ts";
 import type { ObjectKey } from "./rows.ts";
 
-/** Each claim is a string of the form `<kind>/…`. See `claimsOf` for the kinds. */
+/**
+ * The unique values (names, ports, addresses) that an object uses, each as a string `<kind>/…`; see `claimsOf` for the
+ * kinds. Several objects may have the same `shared` value, but no other object may use an `exclusive` one.
+ */
 export type Claims = { exclusive: string[]; shared: string[] };
 
 /**
- * Reports whether the task still holds its addresses. They are released once it can no longer have a container: it is
- * dead, or was shut down before being assigned. The allocator and `apply` must use the same rule, or plans are
- * rejected.
+ * Reports whether the task still holds its IP addresses. They are released once the task can no longer have a
+ * container, because it is dead or was shut down before being assigned. The allocator and the store's conflict check
+ * must both use this rule, or the store would reject the allocator's choices.
  */
 export function holdsAddresses(task: Pick<Task, "desiredState" | "status">): boolean {
   if (isTaskDead(task.status.state)) return false;
@@ -33,9 +36,9 @@ export function nameClaim(table: TableName, name: string): string {
 }
 
 /**
- * Returns an object's claims. The kinds are `name` (table, name), `port` (protocol, published port; shared in host
- * mode), `address` (network, address), `attached` (network, node), `vni`, `ingress`, `node-index`, `mesh-address` and
- * `cluster`.
+ * Returns the unique values that the object uses (its "claims"). The kinds are `name` (table, name), `port` (protocol,
+ * published port; shared in host mode), `address` (network, address), `attached` (network, node), `vni`, `ingress`,
+ * `node-index`, `mesh-address` and `cluster`.
  */
 export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Claims {
   // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
@@ -58,7 +61,8 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return serviceClaims(row.object);
     case "attachment": {
       const { networkId, nodeId, address } = row.object;
-      // On a local-scope network the engine assigns addresses, so each node has a single attachment without one.
+      // On a local-scope network the engine assigns the addresses, so the attachment has none. Each node may have only
+      // one attachment to such a network.
       const claim =
         address === "" ? `attached/${networkId}/${nodeId}` : `address/${networkId}/${address}`;
       return { exclusive: [claim], shared: [] };

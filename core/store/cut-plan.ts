@@ -1,7 +1,8 @@
 /**
- * Splits a plan into proposals of bounded size and number, so that one large action cannot block the others.
+ * Splits the actions from the leader's control loops into Raft proposals of bounded size and number, so that one large
+ * action cannot block the others.
  *
- * 1. Small actions go first, in order. Any that do not fit are planned again in the next round.
+ * 1. Small actions go first, in order. Any that do not fit are produced again by the next run.
  * 2. Large actions, such as the tasks of a service with a 1 MB spec, follow in one proposal each.
  * 3. An action too large for a log entry is skipped and reported. An oversized task is replaced by a rejected task, so
  *    that the user sees the reason in `docker service ps`.
@@ -15,11 +16,17 @@ const ACTIONS_PER_PROPOSAL_MAX = 200;
 /** The size limit for a proposal that contains several actions. */
 const SHARED_BYTES_MAX = 1024 * 1024;
 const PROPOSALS_MAX = 64;
-/** Half of Raft's UNCOMMITTED_BYTES_MAX, which leaves the rest for users' proposals. */
+/**
+ * The maximum total size of the proposals from one run of the control loops. It is half of Raft's
+ * UNCOMMITTED_BYTES_MAX, which leaves the rest for users' proposals.
+ */
 const PLAN_BYTES_MAX = 16 * 1024 * 1024;
 /** An action of about this many characters or more counts as large. */
 const BIG_LENGTH = 64 * 1024;
-/** The maximum number of large actions per round. Proposal slots are reserved for them. */
+/**
+ * The maximum number of large actions proposed at a time. This many of the PROPOSALS_MAX proposals are reserved for
+ * them.
+ */
 const BIG_MAX = 8;
 const IMAGE_LENGTH_MAX = 1_024;
 
@@ -29,7 +36,10 @@ export type SplitPlan = {
   oversized: { what: string; bytes: number }[];
 };
 
-/** Splits one round's actions into proposals, following the rules at the top of this file. */
+/**
+ * Splits the actions from one run of the control loops into Raft proposals of bounded size, following the rules at the
+ * top of this file.
+ */
 export function splitPlan(
   actions: readonly StoreAction[],
   atMs: number,

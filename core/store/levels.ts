@@ -17,19 +17,31 @@ import { ClusterError } from "../errors.ts";
 import type { NodeObject } from "../objects/node.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Defined by scripts/build.ts to build a simulated future version for upgrade tests. */
+/**
+ * A build-time override of the feature level. scripts/build.ts defines it to build a simulated future version for
+ * upgrade tests.
+ */
 declare const SHOAL_LEVEL: number | undefined;
 /** The highest feature level that this binary supports. */
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
-/** From this level on, a node receives the shared table as incremental updates (core/dispatcher/shared-table.ts). */
+/**
+ * From this feature level on, a node receives the assignments common to all nodes (peers, networks, services,
+ * endpoints) as separate incremental updates (core/dispatcher/shared-table.ts).
+ */
 export const SHARED_UPDATES_LEVEL = 2;
-/** From this level on, a peer accepts large RPC messages in chunks. */
+/** From this feature level on, a peer accepts large RPC messages in chunks. */
 export const CHUNKED_MESSAGES_LEVEL = 2;
-/** From this cluster level on, every leader supports preparing a replacement task while the old task keeps running. */
+/**
+ * From this cluster feature level on, every manager supports pulling a replacement task's image while the old task
+ * keeps running.
+ */
 export const PREPARED_UPDATES_LEVEL = 2;
-/** From this level on, a node can reach peers whose index is too high for a packet mark (`isMarked` in node.ts). */
+/**
+ * From this feature level on, a node can reach peers whose node index is too high to be encoded in a netfilter packet
+ * mark (`isMarked` in objects/node.ts).
+ */
 export const UNMARKED_PEERS_LEVEL = 2;
-/** From this level on, nodes update the names of their attachments. */
+/** From this cluster feature level on, nodes may update the DNS names and hostnames of their standalone containers. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
 /** The feature level of a cluster or node that does not record one. */
 export const FIRST_LEVEL = 1;

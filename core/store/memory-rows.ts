@@ -35,7 +35,10 @@ export type MemoryRows = RowStore & {
   replaceAll(rows: Iterable<Row>, index: RaftIndex): void;
 };
 
-/** Creates an empty store at index 0. Writes assert that claims are free and that deleted objects exist. */
+/**
+ * Creates an empty in-memory store at Raft index 0. Its writes fail an assertion if a unique value (name, port,
+ * address) is already taken, or if the object to delete does not exist.
+ */
 export function createMemoryRows(): MemoryRows {
   let index: RaftIndex = 0;
   let tables = emptyTables();
@@ -65,7 +68,7 @@ export function createMemoryRows(): MemoryRows {
   };
 
   const put = <T extends TableName>(name: T, object: Tables[T]) => {
-    // Everything that can throw on a malformed object comes before the first change.
+    // Compute everything that can throw on a malformed object first, so that a failure leaves the store unchanged.
     const key = `${name}/${object.id}`;
     const claims = claimsOf(name, object);
     const targets = referencesOf(name, object);
@@ -147,7 +150,8 @@ export function createMemoryRows(): MemoryRows {
       }
     },
     exclusiveHolder: (claim) => exclusive.get(claim),
-    // Sets keep the order of insertion, which differs between a replayed and a restored replica.
+    // Sort the results, because a Set's insertion order differs between a replica that replayed the log and one
+    // restored from a snapshot.
     sharedHolders: (claim) => [...(shared.get(claim) ?? [])].sort(),
     referrers: (target) => [...(references.get(target) ?? [])].sort(),
     setIndex: (next) => {
@@ -212,7 +216,7 @@ function writable<O extends { id: string }>(sorted: SortedObjects<O>): O[] {
   return sorted.list;
 }
 
-/** Position of the first object whose id is not below `id`. */
+/** Returns the position of the first object whose ID is greater than or equal to `id`, by binary search. */
 function positionOf(list: readonly { id: string }[], id: string): number {
   let low = 0;
   let high = list.length;

@@ -7,11 +7,15 @@ import type { ClusterView } from "./view.ts";
 export type Reason = { objectId: string; message: string };
 
 /**
- * A planner's result. After its actions are applied, planning again with the same time yields no actions. `wakeAtMs`
- * replaces timers: it is the earliest time at which the plan may change even if the state does not.
+ * The result of a planner (an orchestrator, the allocator or the scheduler): the store actions that move the cluster
+ * towards its desired state. Once they are applied, running the planner again with the same time yields no actions.
+ * `wakeAtMs` is the time at which the planner must run again even if the state does not change.
  */
 export type Plan = { actions: StoreAction[]; wakeAtMs?: UnixMs; reasons: Reason[] };
 
-/** A planner's input. Planners have no timers or state of their own; `random` generates the IDs of new objects. */
+/**
+ * The input of a planner (an orchestrator, the allocator or the scheduler). Planners have no timers or state of their
+ * own; `random` generates the IDs of new objects.
+ */
 export type PlanInput = { view: ClusterView; nowMs: UnixMs; random: Random };
 export type Planner = (input: PlanInput) => Plan;

@@ -9,6 +9,6 @@ export function encodeProposal(proposal: Proposal): Uint8Array {
   return new TextEncoder().encode(JSON.stringify(proposal));
 }
 export function decodeProposal(data: Uint8Array): Proposal {
-  // The bytes were written by encodeProposal on some replica and checked by the log's checksum.
+  // The cast is safe: encodeProposal wrote these bytes on some replica, and the log's checksum has verified them.
   return JSON.parse(new TextDecoder().decode(data)) as Proposal;
 }

@@ -48,7 +48,8 @@ export function refuseWrite<T extends TableName>(
 }
 
 /**
- * Rejects a status that moves backwards, leaves a terminal state, or is older than the stored one of the same state.
+ * Rejects a reported task status if it moves to an earlier state, leaves a terminal state, or has the same state as the
+ * stored status but an older timestamp.
  */
 export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefined {
   const from = TASK_STATE_ORDER[task.status.state];
@@ -80,7 +81,8 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
     if (rows.get("service", next.serviceId)) return undefined;
     return { code: "not-found", message: `service ${next.serviceId} not found` };
   }
-  // Allow the same state regardless of its timestamp: a manager records why a task is waiting with its own clock.
+  // Compare only the states, not the timestamps. A manager that records why a task is waiting uses its own clock, which
+  // may be behind the stored timestamp.
   if (TASK_STATE_ORDER[next.status.state] < TASK_STATE_ORDER[before.status.state]) {
     return refuseStatus(before, next.status);
   }
@@ -117,7 +119,8 @@ function refuseMissingReferences<T extends TableName>(
   before: Tables[T] | undefined,
 ): Refusal | undefined {
   if (table !== "service" && table !== "task") return undefined;
-  // Existing references are known to be valid (claims.ts, rule 2), so look up only the new ones.
+  // Check only the references that this write adds. Existing references are valid, because a referenced object cannot
+  // be removed.
   const known = before ? new Set(referencesOf(table, before)) : undefined;
   for (const target of referencesOf(table, next)) {
     if (known?.has(target)) continue;
@@ -161,7 +164,7 @@ function claimRefusal(
   const details = { holder: holderId };
   switch (kind) {
     case "name": {
-      // The claim is in lower case, so take the name for the message from the spec.
+      // The uniqueness key holds the name in lower case, so take the original spelling for the message from the spec.
       const name = "spec" in next && "Name" in next.spec ? next.spec.Name : second;
       const message =
         first === "network"
@@ -311,6 +314,6 @@ export function invalid(message: string): Refusal {
 
 function splitKey(key: ObjectKey): [TableName, string] {
   const slash = key.indexOf("/");
-  // Keys are made in claims.ts and memory-rows.ts from table names.
+  // The cast is safe: claims.ts and memory-rows.ts build every key from a table name.
   return [key.slice(0, slash) as TableName, key.slice(slash + 1)];
 }

@@ -13,13 +13,14 @@ export type RowStore = ClusterView & {
   get<T extends TableName>(table: T, id: string): Tables[T] | undefined;
   /**
    * Creates or replaces an object.
-   * @throws if the object is too malformed for its claims to be read. The store is then unchanged.
+   * @throws if the object is so malformed that its name, ports or addresses cannot be read. The store is then
+   * unchanged.
    */
   put<T extends TableName>(table: T, object: Tables[T]): void;
   delete(table: TableName, id: string): void;
-  /** The object that holds an exclusive claim. */
+  /** Returns the object that exclusively holds this unique value (a name, port or address; see claims.ts), if any. */
   exclusiveHolder(claim: string): ObjectKey | undefined;
-  /** The objects that hold a shared claim, sorted by key. */
+  /** Returns the objects that share this value (a host-mode port; see claims.ts), sorted by key. */
   sharedHolders(claim: string): readonly ObjectKey[];
   /** The objects that reference `target`, sorted by key. */
   referrers(target: ObjectKey): readonly ObjectKey[];

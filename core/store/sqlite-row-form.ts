@@ -11,7 +11,7 @@ export type RowEncoding = {
   open(table: TableName, row: StoredRow): string;
   /** Returns the value stored in the `name` column for lookups by this name. */
   nameOf(name: string): string;
-  /** Reports whether a stored body uses this encoding. */
+  /** Reports whether a stored row body is in this encoding (plaintext or encrypted). */
   isOf(body: string): boolean;
 };
 

@@ -71,7 +71,7 @@ export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[
     // The cast is safe: the checksum matches, so encodeSnapshot wrote these lines.
     return { table: line.slice(0, tab), object: JSON.parse(line.slice(tab + 1)) } as Row;
   });
-  // As above: encodeSnapshot wrote the header.
+  // The cast is safe: the checksum matches, so encodeSnapshot wrote the header.
   const { index } = JSON.parse(header) as { index: RaftIndex };
   return { index, rows };
 }

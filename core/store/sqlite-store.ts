@@ -29,7 +29,10 @@ import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import { createSqliteView } from "./sqlite-view.ts";
 import type { ClusterView } from "./view.ts";
 
-/** Increase this when a table or the body format changes incompatibly. Version 2 added a checksum to each row. */
+/**
+ * The format version of state.db. Increase it when a table or the body format changes incompatibly. Version 2 added a
+ * checksum to each row.
+ */
 const FORMAT_VERSION = 2;
 /** The suffix with which an unusable file is moved aside, replacing any earlier one. */
 const DAMAGED_SUFFIX = ".damaged";
@@ -69,14 +72,14 @@ const SCHEMA = `
 
 export type Entry = { index: RaftIndex; term: number; data: Uint8Array };
 export type AppliedBatch = {
-  /** Outcomes of every proposal that could be decoded, in order. */
+  /** The outcome of every proposal that could be decoded, in log order. */
   outcomes: { proposalId: string; outcome: Outcome }[];
   changes: Change[];
   /**
    * Set if applying stopped because the cluster now requires this feature level, which this binary does not support.
    */
   neededLevel?: number;
-  /** Digests of the state after entries that ask for one. */
+  /** The hashes of the state computed after entries that requested a consistency check (`Proposal.isCheck`). */
   digests?: StateDigest[];
 };
 /** A hash of the state at `index`, for comparing the managers' states. */
@@ -84,7 +87,7 @@ export type StateDigest = { index: RaftIndex; digest: string };
 
 /** The state worker's store: rows in memory and, once persisted, on disk. */
 export type StateStore = {
-  /** The rows in memory. Planners and the dispatcher use them as their live view. */
+  /** The cluster state in memory. The leader's control loops and the dispatcher read it directly. */
   readonly rows: MemoryRows;
   readonly appliedIndex: RaftIndex;
   /**
@@ -111,7 +114,8 @@ export type StateStore = {
 };
 
 /**
- * Opens or creates state.db and loads it into memory. With `room`, writes block while the disk is full.
+ * Opens or creates state.db and loads it into memory. If `room` is given, a write that finds the disk full blocks until
+ * space is available.
  * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
  * @throws {UnusableStateError} if the file is corrupt or has an older format.
  */
@@ -134,10 +138,10 @@ function isCorruption(error: unknown): error is SQLiteError {
   return error instanceof SQLiteError && /^SQLITE_(CORRUPT|NOTADB)/.test(error.code ?? "");
 }
 
-/** state.db is unusable and must be rebuilt from raft.db. */
+/** Signals that state.db is unusable and must be rebuilt from raft.db. */
 class UnusableStateError extends Error {
   override name = "UnusableStateError";
-  /** The file is in plaintext, although encryption is now enabled. */
+  /** True if the file is unusable because it is in plaintext although encryption is now enabled. */
   isInClear = false;
 }
 
@@ -417,7 +421,10 @@ function readAppliedIndex(database: Database): RaftIndex {
   return meta.applied_index;
 }
 
-/** @throws {UnusableStateError} */
+/**
+ * Verifies the checksum of the stored applied index.
+ * @throws {UnusableStateError} if the checksum does not match.
+ */
 function refuseDamagedIndex(database: Database): void {
   const meta = database
     .query<{ applied_index: number; applied_term: number; checksum: number }, []>(
@@ -465,7 +472,7 @@ function otherForm(isSealed: boolean): UnusableStateError {
 
 function* allRows(database: Database, form: RowEncoding): Generator<Row> {
   for (const { table, body } of storedBodies(database, form)) {
-    // The body was written by rowWriter from an object of this table.
+    // The parsed body needs no validation: rowWriter wrote it from an object of this table.
     yield { table, object: JSON.parse(body) };
   }
 }
@@ -504,7 +511,7 @@ function columnsOf(row: Row, form: RowEncoding): (string | number | null)[] {
   }
 }
 
-/** The checksum of a row's other columns; no column has a NUL in it. */
+/** Returns the CRC-32 of a row's column values. They are joined with NUL, which no column contains. */
 function checksumOf(values: readonly (string | number | null)[]): number {
   return Bun.hash.crc32(values.join("\0"));
 }

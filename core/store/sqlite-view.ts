@@ -16,7 +16,7 @@ export function createSqliteView(
   type Body = { id: string; version: number; body: string };
   const parse = <T extends TableName>(table: T, row: Body) =>
     JSON.parse(form.open(table, row)) as Tables[T];
-  // Every body was written by sqlite-store.ts from an object of its table: hence the casts.
+  // The casts of parsed bodies are safe: sqlite-store.ts wrote every body from an object of its table.
   const one = <T extends TableName>(table: T, where: string) => {
     const query = database.query<Body, [string]>(
       `SELECT id, version, body FROM ${table} WHERE ${where}`,

@@ -45,7 +45,7 @@ export type RaftStatus = {
   })[];
 };
 
-/** The Raft members as of the log entry at `asOf`. */
+/** The IDs of the Raft members (managers) as of the log entry with index `asOf`. */
 export type NamedManagers = { nodeIds: readonly NodeId[]; asOf: RaftIndex };
 
 // ---- main ↔ consensus -------------------------------------------------------------------------
@@ -63,7 +63,7 @@ export type ConsensusInput =
       forceNewCluster?: { addr: string };
       /** Opens the log even if it has lost acknowledged data. Set it only if this node is the sole manager. */
       acceptLoss?: boolean;
-      /** A file that may be removed when a write finds the disk full. */
+      /** The path of a file that only reserves disk space. It may be deleted when a write finds the disk full. */
       ballastPath?: string;
       /** The key that encrypts the stored data. */
       storageKey?: Uint8Array;
@@ -71,38 +71,46 @@ export type ConsensusInput =
       tickMs: number;
     }
   /**
-   * Response: `{ type: "committed", index }`, once the proposal is committed (it may not be applied yet). Errors:
-   * not-leader, proposal-dropped, busy. With `term`, it fails with not-leader in any other term.
+   * Proposes a log entry. The response is `{ type: "committed", index }`, once the entry is committed (it may not be
+   * applied yet). Errors: not-leader, proposal-dropped, busy. If `term` is given, the request fails with not-leader in
+   * any other term.
    */
   | { type: "propose"; data: Uint8Array; term?: number | undefined }
   /**
-   * Response: `{ type: "read-ready", index }`. Reads are linearizable once the state is applied up to `index`. It also
-   * works on followers. Errors: no-quorum, deadline.
+   * Requests the index for a linearizable read; it also works on followers. The response is `{ type: "read-ready",
+   * index }`, and the caller may read once the state is applied up to `index`. Errors: no-quorum, deadline.
    */
   | { type: "read-index" }
-  /** Leader only. Response: `{ type: "committed", index }`. */
+  /** Changes the Raft membership; leader only. The response is `{ type: "committed", index }`. */
   | { type: "change-membership"; change: MembershipChange }
-  /** Leader only. Response: `{ type: "done" }`, once another node leads. `to` defaults to the most up-to-date voter. */
+  /**
+   * Transfers the leadership to `to`, by default the most up-to-date voter; leader only. The response is `{ type:
+   * "done" }`, once another node leads.
+   */
   | { type: "transfer-leadership"; to?: NodeId }
-  /** Response: `{ type: "status", status }`. */
+  /** Requests this member's Raft status. The response is `{ type: "status", status }`. */
   | { type: "status" }
   /** Notification: a Raft frame received from a peer. */
   | { type: "peer-message"; from: NodeId; data: Uint8Array }
   /**
-   * Notification, at startup and when the cluster's spec changes: the number of entries between snapshots, and the
-   * number kept before a snapshot for lagging members.
+   * Notification that sets how many entries are applied between snapshots, and how many entries before a snapshot are
+   * kept for lagging members. It is sent at startup and when the cluster's spec changes.
    */
   | { type: "set-compaction"; snapshotEntries: number; tailEntries: number }
   /** Notification: the peers to which this thread connects directly from now on, and the certificate to use. */
   | { type: "lines"; settings: RaftTransportSettings }
   /**
-   * Notification, before the first `peer-message` and on every change: the managers according to the node's session.
-   * Their messages are accepted while this node's log is behind (raft/peer-filter.ts).
+   * Notification: the current list of managers, which this node's agent received from the leader's dispatcher. Raft
+   * accepts their messages even while the local log does not list them yet (raft/peer-filter.ts). It is sent before the
+   * first `peer-message` and whenever the list changes.
    */
   | { type: "named"; managers: NamedManagers }
-  /** Notification: the transport could not deliver to this peer (advisory). */
+  /**
+   * Notification: the transport failed to deliver a message to this peer. It is only a hint; not every loss is
+   * reported.
+   */
   | { type: "peer-unreachable"; nodeId: NodeId }
-  /** Response: `{ type: "done" }`. The worker then exits with code 0. */
+  /** Stops the worker. The response is `{ type: "done" }`, after which the thread exits with code 0. */
   | { type: "stop" };
 
 export type ConsensusResponse =
@@ -117,13 +125,19 @@ export type ConsensusResponse =
 export type ConsensusOutput =
   /** A frame for the main thread to send, because this thread has no direct connection to the peer. */
   | { type: "send"; to: NodeId; data: Uint8Array }
-  /** One of this thread's direct connections failed to deliver a frame (advisory). */
+  /**
+   * The consensus thread's direct connection to this peer failed to deliver a frame. It is only a hint; not every loss
+   * is reported.
+   */
   | { type: "line-failed"; nodeId: NodeId }
   /** The leader, term or membership changed. `isLeader` becomes true only once the term's first entry is applied. */
   | { type: "status-changed"; status: RaftStatus }
-  /** This node was removed from the membership (entry applied here). */
+  /** This node was removed from the Raft membership, and the entry that removed it is committed. */
   | { type: "removed" }
-  /** A message from this peer was rejected, because the peer is not a known member or because of `fault`. */
+  /**
+   * A message from this peer was rejected. `fault` describes what was invalid about it; without `fault`, the peer is
+   * not a known member.
+   */
   | { type: "rejected"; nodeId: NodeId; fault?: string }
   | DiskFull;
 
@@ -142,7 +156,7 @@ export type RaftTransportSettings = {
 /** The consensus thread's direct connections to its peers. The implementation is outside core/. */
 export type RaftTransport = {
   configure(settings: RaftTransportSettings): void;
-  /** Returns false if the peer is not in the settings. */
+  /** Sends a Raft frame to a peer. Returns false if the peer is not listed in the settings passed to `configure`. */
   send(to: NodeId, data: Uint8Array): boolean;
   close(): void;
 };
@@ -153,11 +167,17 @@ export type DiskFull = { type: "disk-full"; isFull: boolean };
 // ---- consensus ↔ state (MessagePort) ----------------------------------------------------------
 
 export type ConsensusToState =
-  /** Committed normal entries in order, without gaps; empty data is a no-op that still advances the index. */
+  /**
+   * Committed entries to apply, in order and without gaps. An entry with empty data is a no-op that still advances the
+   * applied index.
+   */
   | { type: "apply"; entries: { index: RaftIndex; term: number; data: Uint8Array }[] }
-  /** Replace the whole state. */
+  /** Replaces the whole state with a snapshot. */
   | { type: "restore"; index: RaftIndex; term: number; data: Uint8Array }
-  /** Ordered with `apply`: when `isLeader` is true, all entries committed earlier have already been applied. */
+  /**
+   * Reports a leadership change. It is delivered in order with the `apply` messages, so when `isLeader` is true, all
+   * entries committed earlier have already been applied.
+   */
   | { type: "leadership"; isLeader: boolean; term: number; leaderId?: NodeId }
   /** A proposal from the state worker was not appended, for example because too much is waiting to be committed. */
   | { type: "proposal-refused"; id: string; error: ErrorBody }
@@ -168,13 +188,16 @@ export type StateToConsensus =
   /** The first message. It gives the applied index, after which replay starts. */
   | { type: "opened"; appliedIndex: RaftIndex }
   | { type: "applied"; index: RaftIndex }
-  /** A proposal from the leader's planners. It may be lost silently if leadership changes. */
+  /** A proposal from the leader's control loops. It may be lost without an error if leadership changes. */
   | { type: "propose"; id: string; data: Uint8Array }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array };
 
 // ---- main ↔ state -----------------------------------------------------------------------------
 
-/** The interval at which a leader's main thread signals that it is alive, and its state worker expires sessions. */
+/**
+ * The interval at which the leader's main thread tells the state worker that it is alive, and at which the state worker
+ * checks for expired node sessions.
+ */
 export const PULSE_MS = 250;
 
 export type StateInput =
@@ -184,7 +207,10 @@ export type StateInput =
       nodeId: NodeId;
       /** Directory of state.db. */
       dir: string;
-      /** The same ballast file that the consensus worker uses. */
+      /**
+       * The path of the file that reserves disk space and may be deleted when the disk is full. The consensus worker
+       * uses the same file.
+       */
       ballastPath?: string;
       storageKey?: Uint8Array;
     }
@@ -199,16 +225,18 @@ export type StateInput =
       /** The feature level of the node's binary (store/levels.ts). */
       level: number;
       held?: CachedAssignments;
-      /** Absent in the simulator. */
+      /** The certificate that the node presented. Absent in the simulator. */
       certificate?: PresentedCertificate;
       /** How far the node's clock is ahead, if the node reports it. */
       clockAheadMs?: number;
       nowMs: UnixMs;
     }
   | { type: "session-close"; sessionId: string }
-  /** Notification. */
+  /** Notification: a node has sent a heartbeat. */
   | { type: "heartbeat"; nodeId: NodeId; sessionId: string; nowMs: UnixMs }
-  /** Notification: the node has applied its assignments up to this generation to its load balancer. */
+  /**
+   * Notification: the node's load balancer now reflects all assignment messages up to the sequence number `generation`.
+   */
   | { type: "assignments-applied"; sessionId: string; generation: number }
   /** Chooses node indexes and mesh addresses for `count` new nodes. Response: `{ type: "places" }`. */
   | { type: "choose-places"; count: number }
@@ -216,13 +244,13 @@ export type StateInput =
   | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
   /** Notification to a leader every PULSE_MS: the main thread is alive, and so can receive heartbeats. */
   | { type: "pulse" }
-  /** Notification: how far this host's clock is ahead of the cluster's time. */
+  /** Notification: how far this host's clock is ahead of the time on which the managers agree. */
   | { type: "clock"; aheadMs: number }
   /** Notification to a leader every second: the Raft members that are unreachable. */
   | { type: "silent-members"; nodeIds: NodeId[] }
   /**
-   * Notification: whether a request is waiting for an entry to be applied. If so, entries are persisted and published
-   * immediately; otherwise they are batched for a few milliseconds.
+   * Notification: whether a request on the main thread is waiting for a log entry to be applied. If so, the state
+   * worker writes and announces entries immediately; otherwise it batches them for a few milliseconds.
    */
   | { type: "awaited"; isAwaited: boolean }
   /** Task statuses from a node, which are proposed in batches. Response: `{ type: "done" }`, once they are applied. */
@@ -231,10 +259,10 @@ export type StateInput =
       nodeId: NodeId;
       sessionId: string;
       statuses: { taskId: string; status: TaskStatus }[];
-      /** With these statuses, the node has reported all of its tasks since the session began. */
+      /** True if, with this report, the node has sent the status of every one of its tasks since the session began. */
       hasToldAll: boolean;
     }
-  /** Notification: while `isHeld` is true (the disk is nearly full), this thread proposes nothing. */
+  /** Notification: `isHeld` is true while the disk is nearly full. The state worker then makes no Raft proposals. */
   | { type: "hold"; isHeld: boolean }
   /** Takes a snapshot at the applied index, for a backup. Response: `{ type: "snapshot" }`. */
   | { type: "snapshot" }
@@ -249,7 +277,10 @@ export type StateResponse =
   | { type: "done" };
 
 export type StateOutput =
-  /** Sent after each write to state.db. `outcomes` covers every proposal in it, from any proposer. */
+  /**
+   * Reports that entries up to `index` were written to state.db. `outcomes` has the result of every proposal among
+   * them, whichever manager proposed it.
+   */
   | {
       type: "applied";
       index: RaftIndex;
@@ -257,15 +288,20 @@ export type StateOutput =
       changes: Change[];
     }
   | { type: "restored"; index: RaftIndex }
-  /** To be sent on the session's connection, in order. */
+  /**
+   * An assignment message for a node. The main thread must send these messages on the session's connection in order.
+   */
   | { type: "assignments"; sessionId: string; message: AssignmentsMessage }
-  /** Encoded updates of the shared table (leader/worker-update.ts), to be sent in order to each of the sessions. */
+  /**
+   * Encoded updates of the assignments common to all nodes (leader/worker-update.ts). The main thread must send them in
+   * order to each of the sessions.
+   */
   | { type: "shared"; sessionIds: string[]; steps: Uint8Array[] }
   /** The dispatcher has closed the session, for example because the node was removed or opened a newer session. */
   | { type: "session-end"; sessionId: string; reason: string }
   /** The cluster requires a feature level that this binary does not support, so no more entries are applied. */
   | { type: "outdated"; level: number }
-  /** The digest of the state after the entry at `index`, which asked for it. */
+  /** The hash of the state after the entry at `index`, which requested a consistency check between the managers. */
   | { type: "digest"; index: RaftIndex; digest: string }
   /** A problem on the leader, to be logged by the main thread. */
   | { type: "warning"; message: string }
