@@ -30,7 +30,7 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
       else {
         hasConflicts = conflicts.length > 0;
         lastError = hasConflicts
-          ? `Skipped invalid or conflicting entries: ${conflicts.join("; ")}`
+          ? `Skipped invalid or conflicting entries while configuring overlay networks: ${conflicts.join("; ")}`
           : undefined;
       }
     },

@@ -61,7 +61,7 @@ export function loadPki(dataDir: string, files = CLEAR_FILES): TlsIdentity | und
     const lacking = caCertificatePem === undefined ? paths.ca : paths.key;
     throw new ClusterError(
       "failed-precondition",
-      `Cannot load the node's certificate: ${lacking} is missing or does not belong to ${paths.certificate}; restore it or let the node leave and join again`,
+      `Cannot load the node's certificate: ${lacking} is missing or does not belong to ${paths.certificate}; restore the file, or remove this node from the cluster and join it again`,
     );
   }
   if (found?.path === paths.keyNext) {

@@ -12,7 +12,10 @@ export const FRAME_HEAD_BYTES = 4;
 
 /** Encodes the length prefix, which the caller writes before the payload. */
 export function encodeFrameHead(payloadBytes: number): Uint8Array {
-  assert(payloadBytes <= FRAME_BYTES_MAX, `A frame of ${payloadBytes} bytes is too long`);
+  assert(
+    payloadBytes <= FRAME_BYTES_MAX,
+    `An RPC frame of ${payloadBytes} bytes exceeds the size limit`,
+  );
   const head = new Uint8Array(FRAME_HEAD_BYTES);
   new DataView(head.buffer).setUint32(0, payloadBytes);
   return head;

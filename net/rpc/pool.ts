@@ -120,7 +120,9 @@ export function createPool(options: PoolOptions): RpcPool {
   const backOff = (peer: Peer, reason: string) => {
     delayRetry(peer, jitter());
     if (!isCurrent(peer)) return;
-    options.log?.(`Connection to manager ${peer.nodeId} at ${peer.addr}: ${reason}`);
+    options.log?.(
+      `Connection to manager ${peer.nodeId} at ${peer.addr} failed or was closed: ${reason}`,
+    );
     options.onUnreachable?.(peer.nodeId, reason);
   };
 

@@ -105,7 +105,10 @@ export function createServing(connection: RpcConnection, options: ServingOptions
       }
       payload = encodeMessage({ kind: "answer", id, result: await call(method, params) });
       if (payload.length > FRAME_BYTES_MAX) {
-        throw new ClusterError("internal", `The response is too large (${payload.length} bytes)`);
+        throw new ClusterError(
+          "internal",
+          `The RPC response is too large to send (${payload.length} bytes)`,
+        );
       }
     } catch (error) {
       if (!(error instanceof ClusterError)) options.onHandlerError?.(method, error);

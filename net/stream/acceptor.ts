@@ -31,7 +31,8 @@ export function createStreamAcceptor(random: Random): StreamAcceptor {
       const token = Buffer.from(random.bytes(TOKEN_BYTES)).toString("hex");
       const dialled = Promise.withResolvers<TLSSocket>();
       const timer = setTimeout(() => {
-        const message = "the node did not connect back in time; run shoal net doctor";
+        const message =
+          "timed out waiting for the node to connect back to this manager; run shoal net doctor";
         dialled.reject(new ClusterError("deadline", message));
       }, timeoutMs);
       expected.set(token, { nodeId, resolve: dialled.resolve });

@@ -44,7 +44,7 @@ export async function dialStream(options: {
     if (role !== peer.role || nodeId !== peer.nodeId) {
       throw new ClusterError(
         "unauthenticated",
-        `Cannot use the node at ${addr}: it is not ${peer.role} ${peer.nodeId}`,
+        `Cannot open a stream to ${addr}: the node at that address is not the expected ${peer.role} ${peer.nodeId}`,
       );
     }
   } catch (error) {

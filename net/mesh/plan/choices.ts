@@ -47,7 +47,7 @@ export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): 
       indexes.has(peer.index)
     ) {
       conflicts.push(
-        `node ${peer.nodeId}: another node has address ${peer.dataPathAddr} or index ${peer.index}`,
+        `node ${peer.nodeId}: its address ${peer.dataPathAddr} or index ${peer.index} is already used by another node`,
       );
       continue;
     }

@@ -534,14 +534,16 @@ function planIpv6(
   const { self, peers, presentIds, hasEncryption, options, conflicts } = choices;
   if (!choices.networks.some((network) => network.subnet6 !== undefined)) return undefined;
   if (options.hasIpv6 === false) {
-    conflicts.push("IPv6 on all networks: this kernel does not support IPv6");
+    conflicts.push(
+      "IPv6 is disabled on this node's overlay networks: the kernel does not support IPv6",
+    );
     return undefined;
   }
   const mtu = overlayMtu(options.underlayMtu);
   if (mtu < IPV6_MTU_MIN) {
     // The kernel would reject the IPv6 addresses, and that error must not block IPv4.
     conflicts.push(
-      `IPv6 on all networks: IPv6 requires an MTU of ${IPV6_MTU_MIN}, but the overlay MTU is ${mtu}`,
+      `IPv6 is disabled on this node's overlay networks: IPv6 requires an MTU of ${IPV6_MTU_MIN}, but the overlay MTU is ${mtu}`,
     );
     return undefined;
   }

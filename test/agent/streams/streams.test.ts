@@ -141,7 +141,9 @@ test("a node dials only managers, and workers cannot request streams", async () 
   const { streams } = await serve((request) => dialManager(request, worker, { http: echo }), {
     tls: other,
   });
-  expect((await failureOf(streams.open("w1", "http"))).message).toContain("it is not manager m1");
+  expect((await failureOf(streams.open("w1", "http"))).message).toContain(
+    "is not the expected manager m1",
+  );
 
   const { addr } = await serve(async () => undefined);
   const connection = await connectRpc({ addr, tls: worker, timeoutMs: HANG_MS });

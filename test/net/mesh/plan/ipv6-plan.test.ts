@@ -99,7 +99,9 @@ describe("planMesh with IPv6", () => {
   test("a kernel without IPv6 gets only IPv4, and the reason is reported", () => {
     const { filter6, ipv6, conflicts } = planOf(tableOf(labItems6(1)), { hasIpv6: false });
     expect([filter6, ipv6]).toEqual([undefined, undefined]);
-    expect(conflicts).toEqual(["IPv6 on all networks: this kernel does not support IPv6"]);
+    expect(conflicts).toEqual([
+      "IPv6 is disabled on this node's overlay networks: the kernel does not support IPv6",
+    ]);
   });
 
   test("an MTU too small for IPv6 leaves only IPv4, and the reason is reported", () => {
@@ -109,7 +111,7 @@ describe("planMesh with IPv6", () => {
     expect([filter6, ipv6]).toEqual([undefined, undefined]);
     expect([filter, routes]).toEqual([plan.filter, plan.routes]);
     expect(conflicts).toEqual([
-      "IPv6 on all networks: IPv6 requires an MTU of 1280, but the overlay MTU is 1230",
+      "IPv6 is disabled on this node's overlay networks: IPv6 requires an MTU of 1280, but the overlay MTU is 1230",
     ]);
   });
 
