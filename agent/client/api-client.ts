@@ -1,4 +1,4 @@
-/** The client of the cluster's API for all commands and the console: over a unix socket, TLS or SSH. */
+/** The cluster API client that all CLI commands and the web console use. It connects over a Unix socket, TLS or SSH. */
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
@@ -15,7 +15,7 @@ const RESPONSE_TIMEOUT_MS = 15_000;
 
 export type CallOptions = {
   method?: "GET" | "POST" | "PUT" | "DELETE";
-  /** Bytes are sent unchanged, other values as JSON. */
+  /** The request body. A byte array is sent unchanged, and any other value is sent as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
@@ -24,11 +24,14 @@ export type CallOptions = {
 export type ClusterApi = {
   /** The endpoint's address, for use in messages. */
   name: string;
-  /** Sends a request. An error status does not throw. @throws {ClusterError} unavailable */
+  /**
+   * Sends a request and returns the response, even if it has an HTTP error status.
+   * @throws {ClusterError} `unavailable` if the cluster cannot be reached.
+   */
   call(path: string, options?: CallOptions): Promise<Response>;
   /**
    * Sends a request and parses the JSON response.
-   * @throws {ClusterError} unavailable; docker, with the message of an error response.
+   * @throws {ClusterError} `unavailable` if the cluster cannot be reached; `docker` for an HTTP error status.
    */
   json(path: string, options?: CallOptions): Promise<unknown>;
   /** Sends a POST and upgrades the connection to a raw byte stream. @throws {ClusterError} like `json`. */
@@ -37,15 +40,19 @@ export type ClusterApi = {
 
 export type ApiClient = ClusterApi & {
   /**
-   * Returns a successful response. Unlike `call`, it has no timeout of its own: deployments and backups take long.
-   * @throws {ClusterError} unavailable; docker, with the message of an error response.
+   * Sends a request and returns the response if it is successful. Unlike `call`, this method has no timeout, because
+   * deployments and backups can take a long time.
+   * @throws {ClusterError} `unavailable` if the cluster cannot be reached; `docker` for an HTTP error status.
    */
   request(path: string, options?: CallOptions): Promise<Response>;
   /** Opens one keep-alive connection that no other request shares. */
   openConnection(): { request(options: http.RequestOptions): http.ClientRequest; close(): void };
 };
 
-/** @throws {ClusterError} unavailable if this machine cannot connect to the endpoint. */
+/**
+ * Creates an API client for an endpoint.
+ * @throws {ClusterError} `unavailable` if this machine cannot connect to the endpoint.
+ */
 export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIMEOUT_MS): ApiClient {
   const target: Exclude<Target, SshTarget> =
     wished.type === "ssh" ? { type: "unix", path: openSshSocket(wished) } : wished;
@@ -153,7 +160,10 @@ export function messageOf(text: string): string {
   return text.trim();
 }
 
-/** Resolves with the paused socket once the server accepts the upgrade. Bytes that follow the headers stay readable. */
+/**
+ * Sends an HTTP upgrade request, and resolves with the paused socket once the server accepts it. Any bytes received
+ * after the response headers can still be read from the socket.
+ */
 function hijack(
   socket: net.Socket,
   { path, body, timeoutMs }: { path: string; body: unknown; timeoutMs: number },

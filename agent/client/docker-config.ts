@@ -23,7 +23,10 @@ export function goObject<Shape extends z.ZodRawShape>(shape: Shape) {
   }, z.object(shape));
 }
 
-/** Returns undefined if the file does not exist. @throws {ClusterError} invalid-argument */
+/**
+ * Reads a text file. Returns undefined if it does not exist.
+ * @throws {ClusterError} `invalid-argument` if it cannot be read or decoded.
+ */
 export function readOptionalFile(path: string): string | undefined {
   let bytes: Buffer;
   try {
@@ -41,9 +44,9 @@ export function readOptionalFile(path: string): string | undefined {
 }
 
 /**
- * Parses `text`, treating an empty text as an empty object like the Docker CLI. Errors name `source` and never quote
- * the text, which may contain passwords.
- * @throws {ClusterError} invalid-argument
+ * Parses and validates JSON. Like the Docker CLI, treats an empty string as an empty object. Errors name `source` and
+ * never quote the JSON, which may contain passwords.
+ * @throws {ClusterError} `invalid-argument` if the JSON is malformed or does not match the schema.
  */
 export function parseDockerJson<T>(source: string, text: string, schema: z.ZodType<T>): T {
   let parsed: unknown;

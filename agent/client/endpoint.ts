@@ -28,16 +28,19 @@ export type EndpointFlags = { socket?: string; host?: string; context?: string }
 
 export type Endpoint = {
   target: Target;
-  /** The setting that selected the target, such as `DOCKER_HOST`. Unset for this host's shoal and for `--socket`. */
+  /**
+   * The setting that selected the target, such as `DOCKER_HOST`. Absent if the target is this host's agent or was given
+   * with `--socket`.
+   */
   selectedBy?: string;
 };
 
-/** This host's sockets. */
+/** The paths of shoal's socket and of the Docker Engine's sockets on this host. */
 export type LocalSockets = { shoal: string; engines: readonly string[] };
 
 const LOCAL_SOCKETS: LocalSockets = {
   shoal: DEFAULT_SOCKET,
-  // `shoal host-socket` moves the engine's socket to the last path.
+  // The last path is where `shoal host-socket` moves the engine's socket.
   engines: [DEFAULT_ENGINE, "/var/run/docker.sock", "/run/docker-engine.sock"],
 };
 const DEFAULT_CONTEXT = "default";
@@ -59,9 +62,9 @@ const contextSchema = goObject({
 type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
 
 /**
- * Resolves the endpoint without connecting to it. A selection that cannot be used is an error and never falls back to
- * this host, where the command would change the wrong cluster.
- * @throws {ClusterError} invalid-argument
+ * Resolves the endpoint without connecting to it. If the selected endpoint is invalid, this fails instead of falling
+ * back to the local agent, so that a command never changes the wrong cluster.
+ * @throws {ClusterError} `invalid-argument`
  */
 export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
   for (const name of ["socket", "host", "context"] as const) {
@@ -76,7 +79,8 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
   if (target.type === "unix") {
     const isSame = (path: string) => realPath(path) === realPath(target.path);
     if (isSame(local.shoal)) return localShoal;
-    // A container that mounts docker.sock reaches the cluster there, and has no other socket.
+    // The engine's socket was selected, so use this host's shoal socket instead, if it exists. It does not exist inside
+    // a container that mounts only docker.sock, where that socket serves the cluster API.
     if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
   }
   return { target, selectedBy: selection.selectedBy };
@@ -113,7 +117,7 @@ function currentContext(env: Env): string {
     return config.currentContext || DEFAULT_CONTEXT;
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
-    // `sudo docker login` often leaves a file that only root can read. This user's `docker` ignores it too.
+    // `sudo docker login` often leaves a config.json that only root can read. Ignore the file, as the Docker CLI does.
     if ((error.cause as NodeJS.ErrnoException | undefined)?.code === "EACCES") {
       process.stderr.write(`warning: ${error.message}; using the default context\n`);
       return DEFAULT_CONTEXT;
@@ -155,7 +159,7 @@ function fromContext(name: string, env: Env): Selection {
 function certificateDir(env: Env): string {
   if (env["DOCKER_CERT_PATH"]) return env["DOCKER_CERT_PATH"];
   const dir = dockerConfigDir(env);
-  // Version 0.2.0 read ~/.docker regardless of DOCKER_CONFIG.
+  // Fall back to the certificates in ~/.docker, because shoal 0.2.0 read them there even if DOCKER_CONFIG was set.
   const home = dockerConfigDir({ HOME: env["HOME"] });
   return !existsSync(join(dir, "cert.pem")) && existsSync(join(home, "cert.pem")) ? home : dir;
 }

@@ -11,10 +11,13 @@ import { ClusterError } from "../../core/errors.ts";
 import { createResponseReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../host/socket-peer.ts";
 
-/** `path` is shoal's socket on the remote host, where the default Docker socket is usually the engine's. */
+/**
+ * An ssh:// endpoint. `path` is the path of shoal's socket on the remote host. It is needed because the default Docker
+ * socket there usually belongs to the engine.
+ */
 export type SshTarget = { type: "ssh"; host: string; user?: string; port?: string; path: string };
 
-/** Each connection costs one local process and two remote ones. */
+/** Limits the concurrent SSH connections, because each needs one local process and two remote processes. */
 const CONNECTIONS_MAX = 16;
 const CONNECT_TIMEOUT_S = 10;
 /** Only the end of ssh's error output is kept, because a login banner can be long. */
@@ -160,7 +163,10 @@ function reasonOf(code: number | null, said: string): string {
   return code === NOT_FOUND ? `docker is not installed on that host (${last})` : last;
 }
 
-/** Sends a 503 response. Waits for the request first, because a client discards an earlier response. */
+/**
+ * Sends a 503 response. It waits for the request first, because an HTTP client discards a response that arrives
+ * earlier.
+ */
 function refuse(client: net.Socket, message: string): void {
   const body = JSON.stringify({ message });
   const answer = () =>

@@ -1,6 +1,6 @@
 /**
- * Routes a `net doctor` request. The leader checks all nodes; a worker, or a manager without a leader, checks only
- * itself.
+ * Decides which node runs a `shoal net doctor` request. The leader checks all nodes. A worker, or a manager that cannot
+ * reach a leader, checks only itself.
  */
 import { hostname } from "node:os";
 import { ClusterError } from "../../core/errors.ts";
@@ -20,7 +20,10 @@ export type DoctorRouterDeps = {
 export type DoctorRouter = {
   /** Checks all nodes, or the node named by `ref`. Runs on the leader. */
   examineAll(parts: { manager: Manager; rpc: ManagerRpc }, ref?: string): Promise<NetReport>;
-  /** @throws {ClusterError} unavailable if `ref` names another node and the leader cannot be reached. */
+  /**
+   * Asks the leader to check all nodes or the node `ref`. If that is not possible, checks only this node.
+   * @throws {ClusterError} `unavailable` if `ref` names another node and the leader cannot be reached.
+   */
   examine(ref?: string): Promise<NetReport>;
 };
 
@@ -30,7 +33,7 @@ export function createDoctorRouter(ports: DoctorRouterDeps): DoctorRouter {
   const examineAll: DoctorRouter["examineAll"] = ({ manager, rpc }, ref) =>
     examineCluster(
       {
-        // Read the local state so that the doctor also works without a quorum.
+        // Read this manager's local copy of the state, so that the checks also work without a quorum.
         read: async (read) => manager.readLocal(read),
         sessionOf: (nodeId) => rpc.sessionOf(nodeId),
         selfId: nodeId,

@@ -1,4 +1,4 @@
-/** Checks that need the cluster state or the reports of several nodes. Pure. */
+/** The `shoal net doctor` checks that need the cluster state or the reports of several nodes. They do no I/O. */
 import {
   explainExhaustion,
   freeCount,
@@ -135,7 +135,7 @@ export function checkPartitionedNetworks(view: ClusterView): NetFinding[] {
 /** Compares a node's clock with the leader's. */
 export function checkClock(clock: {
   hostname: string;
-  /** The leader's clock when it sent the request and when it received the response. */
+  /** The leader's time when it sent the request (`sentAtMs`) and when it received the response (`gotAtMs`). */
   sentAtMs: number;
   gotAtMs: number;
   answer: Pick<NetNodeReport, "receivedAtMs" | "answeredAtMs">;
@@ -181,7 +181,10 @@ export function checkUnderlays(
   ];
 }
 
-/** Checks a node's data path address against the address it connects from, which reveals NAT or a second network. */
+/**
+ * Compares a node's data path (VXLAN) address with the source address of its connection to the leader. A difference
+ * reveals NAT or a second network.
+ */
 export function checkDataPath(
   node: Pick<NodeObject, "dataPathAddr" | "status" | "description" | "spec" | "managerAddr">,
   hostname: string,

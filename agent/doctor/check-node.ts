@@ -1,4 +1,7 @@
-/** Turns one node's probe results into findings. Pure. The cluster-wide checks are in check-cluster.ts. */
+/**
+ * Turns the results of one node's network probes into `shoal net doctor` findings, without I/O. The cluster-wide checks
+ * are in check-cluster.ts.
+ */
 import { unreachable } from "../../core/assert.ts";
 import {
   DNS_SERVER_PORT,
@@ -37,7 +40,10 @@ export function checkNode(facts: NodeFacts): NetFinding[] {
   ];
 }
 
-/** Reports the mesh thread's status: errors, skipped entries, repaired drift and missing kernel features. */
+/**
+ * Reports the status of the thread that configures overlay networking in the kernel: its errors, configuration entries
+ * that it skipped, kernel state that it had to repair, and missing kernel features.
+ */
 export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
   if (mesh.type === "unknown") {
     return [
@@ -514,7 +520,7 @@ const SETTING_RULES: readonly SettingRule[] = [
   },
 ];
 
-/** Checks the sysctls that the mesh depends on. Sysctls that this kernel lacks are skipped. */
+/** Checks the sysctls that overlay networking depends on. Sysctls that this kernel lacks are skipped. */
 export function checkSettings({ settings }: NodeFacts): NetFinding[] {
   const present = SETTING_RULES.filter(({ path }) => settings[path] !== undefined);
   const bad = present.filter(({ path, wanted }) => settings[path] !== wanted);

@@ -36,7 +36,10 @@ async function countConnections(table: MeshTable): Promise<PortConnections[]> {
   }
 }
 
-/** Groups flows by published port and task. Flows to a virtual IP are cluster-internal and are skipped. Pure. */
+/**
+ * Counts conntrack entries by published port and task. Connections to a service's virtual IP are internal to the
+ * cluster, and are not counted.
+ */
 export function connectionsOf(
   table: Pick<MeshTable, "services" | "endpoints">,
   flows: readonly Pick<

@@ -1,9 +1,9 @@
 /**
  * `shoal net doctor`: each node probes its own network, and the leader collects and compares the results.
  *
- * - The checks are read-only. The only state is a counter that rotates the sample of targets.
+ * - The checks are read-only. The only state is a run counter, so that each run probes a different sample of targets.
  * - A node runs one check at a time, and concurrent callers share its report.
- * - A node that does not respond before the `net-check` query times out is reported as a finding.
+ * - A node that does not respond before the `net-check` request times out is reported as a finding.
  * - The leader validates and sanitizes each node's report before using it.
  */
 import type { NodeObject } from "../../core/objects/node.ts";
@@ -31,11 +31,14 @@ import { sortFindings, makeReport, sanitizeReport } from "./report.ts";
 
 /** Timeout for the leader's response. */
 export const DOCTOR_TIMEOUT_MS = 9_000;
-/** The maximum number of nodes in one report, all queried in parallel. Others can be selected with `?node=`. */
+/**
+ * The maximum number of nodes in one report, all of which are queried in parallel. In a larger cluster, the remaining
+ * nodes can be checked one at a time with `--node`.
+ */
 const NODES_MAX = 256;
 
 export type NodeDoctor = {
-  /** Finishes within the timeout of the `net-check` query. */
+  /** Checks this node's network. It finishes before the leader's `net-check` request times out. */
   examine(): Promise<NetNodeReport>;
 };
 

@@ -1,9 +1,9 @@
 /**
- * Finds iptables rules of Docker Engine that are missing on a host. The engine writes them at its start and when it
- * creates a network, and never repairs them. Pure.
+ * Finds the Docker Engine's own iptables rules that are missing on a host. The engine writes them when it starts and
+ * when it creates a network, and never repairs them.
  *
- * Source: moby libnetwork/drivers/bridge. Before 28.0 the rules of each bridge are in FORWARD; from 28.0.1 on they are
- * in DOCKER-FORWARD and its subchains. 28.0 matches some of them by an ipset, which is not checked.
+ * Source: moby libnetwork/drivers/bridge. Before Docker 28.0, each bridge's rules are in FORWARD. From 28.0.1 they are
+ * in DOCKER-FORWARD and its subchains. Docker 28.0 implements some rules with an ipset, and those are not checked.
  */
 import { z } from "zod";
 import type { NetFinding } from "../../net/rpc/methods.ts";
@@ -40,7 +40,10 @@ export function parseBridges(response: unknown): EngineBridge[] {
 
 const ESTABLISHED = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
 
-/** A rule, or the start of one where the rest depends on the network's options. */
+/**
+ * An expected iptables rule: its chain and its text. The text is only a prefix if the rest depends on the network's
+ * options.
+ */
 type Expected = [chain: string, start: string];
 
 function expectedRules({ device, isInternal }: EngineBridge, filter: string): Expected[] {
@@ -65,7 +68,10 @@ function expectedRules({ device, isInternal }: EngineBridge, filter: string): Ex
   ];
 }
 
-/** Compares the listings with the rules that an engine with these bridges has written. */
+/**
+ * Returns the rules that the engine should have written for these bridge networks, but that `iptables -S` does not
+ * list.
+ */
 export function findMissingRules(
   bridges: readonly EngineBridge[],
   { filter, natPrerouting }: RuleListings,
@@ -93,7 +99,8 @@ export function findMissingRules(
 }
 
 /**
- * Keeps the rules that were missing in both checks, since the engine may have been moving a jump or removing a network.
+ * Returns the rules that two consecutive checks both found missing. A rule that is missing only once is ignored,
+ * because the engine may have been moving a jump or removing a network at that moment.
  */
 export function missingInBoth(first: EngineRulesFact, second: EngineRulesFact): EngineRulesFact {
   const missed = new Set(first.networks.flatMap(({ rules }) => rules));
@@ -108,7 +115,7 @@ export function missingInBoth(first: EngineRulesFact, second: EngineRulesFact): 
 const RESTART =
   'restart Docker to recreate its rules: systemctl restart docker. Unless "live-restore" is true, this stops the host\'s containers, so drain the node first';
 
-/** Reports missing rules of the engine. */
+/** Reports the Docker Engine's iptables rules that are missing. */
 export function checkEngineRules({ engineRules, firewall }: NodeFacts): NetFinding[] {
   if (!engineRules || firewall?.isEngines) return [];
   const findings = [

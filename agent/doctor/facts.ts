@@ -1,6 +1,9 @@
 /** The probe results of one node, from which check-node.ts derives findings. */
 
-/** The result of a TCP connection attempt. `refused` proves that the path works in both directions. */
+/**
+ * The result of a TCP connection attempt. `refused` still proves that packets get through in both directions, and
+ * `silent` means a timeout.
+ */
 export type TcpOutcome =
   | { type: "connected" | "refused"; ms: number }
   | { type: "silent"; ms: number }
@@ -19,14 +22,20 @@ export type PeerTarget = {
   meshAddress: string;
   /** Which side is behind NAT: this node (`here`), the peer (`there`) or both. */
   translation?: "here" | "there" | "both";
-  /** The node's index is above 4,095 (`isMarked`), so tasks on other nodes see its address instead of the client's. */
+  /**
+   * True if tasks on other nodes see this node's address instead of the client's for connections to published ports.
+   * Only nodes with an index up to 4,095 can preserve client addresses.
+   */
   hidesClients?: true;
-  /** A probe address that only encrypted packets can reach. Set if both nodes support encryption. */
+  /**
+   * An address of the peer that only encrypted packets can reach, used to test encryption. Set if both nodes support
+   * encryption.
+   */
   encryptedAddress?: string;
 };
 export type ManagerTarget = { nodeId: string; hostname: string; addr: string };
 export type EndpointTarget = {
-  /** `<service>.<slot>.<task id>`. */
+  /** The task's name: `<service>.<slot>.<task id>`. */
   name: string;
   taskId: string;
   service: string;
@@ -51,7 +60,7 @@ export type PeerFact = PeerTarget & {
   ping?: PingOutcome;
   /** The result of a small ping, sent if the full-size ping or TCP got no response. */
   smallPing?: PingOutcome;
-  /** The result of pinging the host's own address, sent if the tunnel does not respond. */
+  /** The result of pinging the peer's host address outside the tunnel. Tried only if the tunnel does not respond. */
   underlayPing?: PingOutcome;
 };
 
@@ -65,7 +74,9 @@ export type EngineRulesFact = {
 export type NodeFacts = {
   nodeId: string;
   hostname: string;
-  /** Absent if the endpoint table has no entry for this node. */
+  /**
+   * This node's own addresses. Absent if the network configuration from the managers does not include this node yet.
+   */
   self?: PeerTarget;
   dataPathPort: number;
   mesh:
@@ -74,15 +85,18 @@ export type NodeFacts = {
         backend: string;
         repairs: Record<string, number>;
         lastError?: string;
-        /** `lastError` lists conflicting entries that were skipped; everything else was applied. */
+        /**
+         * True if `lastError` only lists conflicting entries that were skipped, and the rest of the configuration was
+         * applied.
+         */
         hasConflicts?: true;
         /** Limitations caused by missing kernel features. */
         notes?: string[];
       }
     | { type: "unknown"; message: string };
-  /** Set if the cluster has an encrypted network. `lack` explains why this node cannot support it. */
+  /** Present if the cluster has an encrypted network. If this node cannot support encryption, `lack` is the reason. */
   encryption?: { lack?: string };
-  /** Absent if listing the interfaces timed out. */
+  /** The host's relevant network interfaces. Absent if listing them timed out. */
   devices?: {
     /** The interface that has the data path address. */
     underlay?: { name: string; mtu: number; prefixLength: number };
@@ -93,21 +107,24 @@ export type NodeFacts = {
   endpoints: (EndpointTarget & { tcp: TcpOutcome })[];
   ports: (PortTarget & { tcp: TcpOutcome })[];
   /**
-   * Results of three queries: `unknown` for a nonexistent name, `own` for the gateway's PTR record, and `inside` for a
-   * service name from a task's network namespace, where that is possible.
+   * The results of three DNS queries per network: `unknown` for a nonexistent name, `own` for the gateway's PTR record,
+   * and `inside` for a service name, sent from a task's network namespace where possible.
    */
   dns: (DnsTarget & { unknown: DnsOutcome; own: DnsOutcome; inside?: DnsOutcome })[];
-  /** The number of targets that this run skipped. */
+  /** The number of targets of each type that were not probed in this run. */
   leftOut: { peers: number; endpoints: number; ports: number; networks: number };
   conntrack?: { count: number; max: number };
   /** Sysctl values by path. Sysctls that the kernel lacks are absent. */
   settings: Record<string, number>;
   /**
-   * The `iptables -S` rules of FORWARD and DOCKER-USER, absent if they cannot be read. `isEngines` is set if Docker
-   * uses its nftables firewall backend, in which case these rules are irrelevant.
+   * The `iptables -S` rules of the chains FORWARD and DOCKER-USER. Absent if they cannot be read. `isEngines` is true
+   * if Docker uses its nftables firewall backend, in which case these rules are irrelevant.
    */
   firewall?: { forward: string[]; user: string[]; isEngines?: boolean };
-  /** Absent if the engine does not use iptables, or if its configuration or rules cannot be read. */
+  /**
+   * The Docker Engine's missing iptables rules. Absent if the engine does not use iptables, or if its configuration or
+   * rules cannot be read.
+   */
   engineRules?: EngineRulesFact;
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];

@@ -1,9 +1,10 @@
 /**
- * Runs the probes of one node. Each probe has a timeout, and results that arrive after {@link GATHER_TIMEOUT_MS} are
- * dropped.
+ * Runs the network probes of one node. Each probe has a timeout, and results that arrive after {@link
+ * GATHER_TIMEOUT_MS} are dropped.
  *
- * A target that does not respond is probed again after reloading the endpoint table: during a rolling update, a task
- * may be gone before the table on disk is updated.
+ * The targets come from the endpoint table, the list of nodes, services and task addresses that this node has saved on
+ * disk. If a target does not respond, the table is reloaded and the target is probed again, because during a rolling
+ * update a task can stop before the saved table is updated.
  */
 import { randomUUID } from "node:crypto";
 import { emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
@@ -21,11 +22,11 @@ export const GATHER_TIMEOUT_MS = 4_300;
 const TCP_TIMEOUT_MS = 1_000;
 const DNS_TIMEOUT_MS = 1_600;
 const MESH_STATUS_TIMEOUT_MS = 2_000;
-/** The delay before a retry. It exceeds the delay with which the endpoint table is saved to disk. */
+/** The delay before a failed probe is retried. It is long enough for the latest task addresses to be saved to disk. */
 const RETRY_DELAY_MS = 1_100;
 /** The limit on concurrent ping processes. */
 const PINGS_AT_ONCE_MAX = 8;
-/** Pings stop this long before the deadline, so that the peer's TCP result is still reported. */
+/** Pings are abandoned this long before the overall deadline, so that there is time to report the peer's TCP result. */
 const PINGS_SPARE_MS = 200;
 const ROUND_TRIPS_MAX = 16;
 /** An unused port (tcpmux). If the tunnel works, the peer's kernel refuses the connection. */
@@ -42,7 +43,7 @@ const CONNTRACK_MAX = "net/netfilter/nf_conntrack_max";
 
 export type GatherOptions = {
   probes: Probes;
-  /** Loads the endpoint table that the mesh saved last. */
+  /** Loads the nodes, services and task addresses that this node last saved to disk. */
   loadTable(): Promise<MeshTable>;
   meshStatus(timeoutMs: number): Promise<NodeFacts["mesh"]>;
   turn: number;
@@ -64,7 +65,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const port = targets.published.has(UNUSED_PORT) ? UNUSED_PORT + 1 : UNUSED_PORT;
 
   /**
-   * The endpoint table as reloaded before the retries. Failures of tasks that it no longer lists as ready are dropped.
+   * The task list as reloaded from disk before probes are retried. A failed probe is not reported if this newer list no
+   * longer shows the task as ready.
    */
   const second: { table?: Promise<MeshTable> } = {};
   const again = async () => {
@@ -112,8 +114,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
         const ask = (question: DnsQuestion) => probes.dns(target.gateway, question, DNS_TIMEOUT_MS);
         const [unknown, own] = await Promise.all([
           ask({ type: "A", name: unknownName }),
-          // The host's queries do not come from an overlay address, so service names are hidden from it. An
-          // authoritative PTR answer still proves that the server knows the network.
+          // Query the gateway's PTR record, because the DNS server hides service names from queries that do not come
+          // from an overlay address. An authoritative PTR answer still proves that the server knows the network.
           ask({ type: "PTR", name: reverseLookupName(target.gateway) }),
         ]);
         const { task } = target;
@@ -171,8 +173,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
 }
 
 /**
- * Returns a function that awaits work until a shared deadline and resolves to undefined once the deadline has passed.
- * `spareMs` gives up that much earlier.
+ * Returns a function that awaits a promise until a shared deadline, and resolves to undefined if the deadline passes
+ * first. Passing `spareMs` makes that call give up so many milliseconds earlier.
  */
 function createDeadline(timeoutMs: number) {
   const endsAtMs = performance.now() + timeoutMs;
@@ -190,7 +192,10 @@ function createDeadline(timeoutMs: number) {
   };
 }
 
-/** Returns a function that probes a peer through the mesh: first with TCP, then with pings to check the MTU. */
+/**
+ * Returns a function that probes another node through the VXLAN tunnel: first with TCP, then with pings to check the
+ * MTU.
+ */
 function createPeerProbe(options: {
   probes: Probes;
   gate: ReturnType<typeof createConcurrencyLimit>;
@@ -232,7 +237,10 @@ function createPeerProbe(options: {
   return lookAtPeer;
 }
 
-/** Checks a second time before it reports a rule as missing, since the engine may be changing its rules. */
+/**
+ * Returns the Docker Engine's missing iptables rules. A rule counts as missing only if a second check confirms it,
+ * because the engine may be in the middle of changing its rules.
+ */
 async function confirmedEngineRules(probes: Probes): Promise<NodeFacts["engineRules"]> {
   const first = await probes.engineRules();
   if (!first || first.shared.length + first.networks.length === 0) return first;
@@ -251,7 +259,7 @@ function isConnected(outcome: TcpOutcome): boolean {
   return outcome.type === "connected";
 }
 
-/** A refused connection also proves that the peer is reachable. */
+/** Returns true if the peer responded. A refused connection also proves that it is reachable. */
 function isReached(outcome: TcpOutcome): boolean {
   return outcome.type === "connected" || outcome.type === "refused";
 }

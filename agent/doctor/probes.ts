@@ -1,4 +1,7 @@
-/** The doctor's I/O: TCP connects, DNS queries, pings and reads of host state. All are read-only and have timeouts. */
+/**
+ * The I/O of `shoal net doctor`: TCP connections, DNS queries, pings and reads of host state. All operations are
+ * read-only and have timeouts.
+ */
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { connect } from "node:net";
 import dnsPacket from "dns-packet";
@@ -31,7 +34,7 @@ export type Probes = {
   setting(path: string): Promise<number | undefined>;
   firewall(): Promise<NodeFacts["firewall"]>;
   engineRules(): Promise<NodeFacts["engineRules"]>;
-  /** Listening TCP ports of this host with the socket's inode. */
+  /** Returns the host's listening TCP ports, each with its socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
   /** Maps socket inodes to the processes that own them. */
   processes(inodes: readonly string[]): Promise<Map<string, string>>;
@@ -45,7 +48,10 @@ const PROCESSES_MAX = 4_096;
 const FILES_MAX = 4_096;
 const SYS = "/proc/sys/";
 
-/** Returns the real probes. `askCommand` is the command line of `shoal net ask`, which sends a DNS query. */
+/**
+ * Returns the probes that run on the real host, as opposed to test fakes. `askCommand` is the command line of `shoal
+ * net ask`, which sends a DNS query.
+ */
 export function hostProbes(options: { engineSocket: string; askCommand: string[] }): Probes {
   const run = commandRunner();
   return {
@@ -104,7 +110,8 @@ async function readEngineRules(
   try {
     networks = await createEngine(engineSocket, () => Date.now()).getJson("/networks");
   } catch (error) {
-    // An engine that is stopped or still starting writes its rules when it has started.
+    // Skip the check if the engine is unreachable. It is stopped or still starting, and writes its rules once it has
+    // started.
     if (error instanceof ClusterError) return undefined;
     throw error;
   }
@@ -126,7 +133,7 @@ async function pidOf(
   try {
     const path = `/containers/${encodeURIComponent(container)}/json`;
     const response = await createEngine(engineSocket).request(path, { timeoutMs });
-    // Docker's answer, as far as it is read: every field may be missing.
+    // The fields of the container inspect response that are needed here. Any of them may be missing.
     const body = (await response.json()) as { State?: { Running?: boolean; Pid?: number } };
     const pid = body.State?.Pid;
     return body.State?.Running === true && typeof pid === "number" && pid > 0 ? pid : undefined;

@@ -1,4 +1,4 @@
-/** Formats a doctor report for a terminal. */
+/** Formats a `shoal net doctor` report for a terminal. */
 import type { NetFinding, NetReport } from "../../net/rpc/methods.ts";
 
 const MARKS = { error: "ERROR", warning: "WARN", ok: "ok" } as const;

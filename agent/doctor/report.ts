@@ -1,4 +1,4 @@
-/** Builds, sorts and validates doctor findings and reports. */
+/** Builds, sorts and validates the findings and reports of `shoal net doctor`. */
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
 import { FINDINGS_MAX } from "../../net/rpc/schemas.ts";
 import { plainLine } from "../host/plain-text.ts";
@@ -86,7 +86,10 @@ function compareText(a: string, b: string): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }
 
-/** Makes the texts from another node safe for a terminal: one line each, bounded, without control characters. */
+/**
+ * Makes the strings in another node's report safe to print: each is reduced to one line of limited length, without
+ * control characters.
+ */
 export function sanitizeReport(report: NetNodeReport): NetNodeReport {
   const clean = (text: string) => plainLine(text).slice(0, TEXT_CHARACTERS_MAX);
   const findings = report.findings.map((finding) => ({

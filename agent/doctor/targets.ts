@@ -1,6 +1,6 @@
 /**
- * Selects probe targets from the endpoint table. Each list has a size limit. For longer lists, the run counter `turn`
- * shifts the sample so that repeated runs cover every target. Pure.
+ * Selects the nodes, tasks, ports and networks to probe. Each list has a size limit. If there are more candidates, each
+ * run takes a different sample, based on the run counter `turn`, so that repeated runs cover every target.
  */
 import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
@@ -39,7 +39,10 @@ export type Targets = {
   leftOut: NodeFacts["leftOut"];
 };
 
-/** `devices` holds the names of this host's network interfaces. */
+/**
+ * Chooses the targets of one run from the cluster's network configuration. `devices` holds the names of this host's
+ * network interfaces.
+ */
 export function chooseTargets(
   told: MeshTable,
   devices: ReadonlySet<string>,
@@ -49,7 +52,8 @@ export function chooseTargets(
   const all = [...told.peers.values()];
   const me = all.find((peer) => peer.nodeId === settings?.nodeId);
   const encryption = encryptionOf(told, me);
-  // A node without encryption support gets one finding instead of one for each task on an encrypted network.
+  // If this node does not support encryption, leave out the encrypted networks, so that the problem is reported once
+  // instead of once per task.
   const table = encryption?.lack === undefined ? told : withoutEncrypted(told);
   const hostnames = new Map(all.map((peer) => [peer.nodeId, peer.hostname || peer.nodeId]));
   const nameOf = (nodeId: string) => hostnames.get(nodeId) ?? nodeId;
@@ -131,7 +135,10 @@ function canEncrypt({ encryption }: Peer): boolean {
   return encryption !== undefined && encryption.lack === undefined;
 }
 
-/** Returns `max` consecutive items. Each `turn` advances by `max` items and wraps around. */
+/**
+ * Returns a sample of at most `max` consecutive items. Each increment of the run counter `turn` moves the sample
+ * forward by `max` items, wrapping around at the end.
+ */
 export function window<T>(list: readonly T[], max: number, turn: number): T[] {
   if (list.length <= max) return [...list];
   const start = (turn * max) % list.length;

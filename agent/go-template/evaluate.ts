@@ -21,18 +21,22 @@ import {
 /** Custom template functions, by name. Errors that they throw reach the caller unchanged. */
 export type CustomFunctions = Readonly<Record<string, (args: readonly string[]) => string>>;
 
-/** The number of steps in a budget. Commands, operands, loop iterations and template calls each cost one step. */
+/**
+ * The limit on execution steps for one Budget. Commands, operands, loop iterations and template calls each cost one
+ * step.
+ */
 const STEPS_MAX = 1_000_000;
-/** A function call costs one extra step for each this many characters of input or output. */
+/** A function call costs one extra execution step per STEP_LENGTH characters of input or output. */
 const STEP_LENGTH = 64;
-/** A variable lookup costs one extra step for each this many variables in scope. */
+/** A variable lookup costs one extra execution step per STEP_VARIABLES variables in scope. */
 const STEP_VARIABLES = 64;
 const CALL_DEPTH_MAX = 100;
 /** Limits the input of one function call, estimated as the longest argument's length times the argument count. */
 const ARGUMENTS_LENGTH_MAX = 4 * TEXT_LENGTH_MAX;
 
 /**
- * A step limit shared by a group of templates. A limit per template is not enough, because a spec can have thousands.
+ * The execution steps that a group of templates may still use. The limit is shared because one service spec can contain
+ * thousands of templates.
  */
 export type Budget = { steps: number };
 
@@ -165,8 +169,8 @@ class Run {
   }
 
   /**
-   * Returns the entries to iterate over: a map's entries in key order, or the integers below a number. Every entry is
-   * charged to the budget, even if the loop breaks early.
+   * Returns the entries that `{{range}}` iterates over: a map's entries in key order, or the integers below a number.
+   * Every entry counts towards the execution limit, even if the loop breaks early.
    */
   #entriesOf(value: Value, offset: number): [Value, Value][] {
     if (value === null) return [];
@@ -196,7 +200,10 @@ class Run {
     this.#depth--;
   }
 
-  /** Evaluates a pipeline. For a range, the caller assigns the pipeline's variables on each iteration. */
+  /**
+   * Evaluates a pipeline. If `isRange` is true, the pipeline's variables are not assigned here, because the caller
+   * assigns them on each iteration.
+   */
   #evaluate(pipe: Pipe, dot: Value, variables: Variables, isRange = false): Value {
     let value: Value = null;
     pipe.commands.forEach((operands, i) => {
@@ -232,7 +239,8 @@ class Run {
     }
     if (typeof result !== "string") return result;
     if (result.length > TEXT_LENGTH_MAX) throw tooLong(at.offset);
-    // Charge for the output too: printing a map can produce far more text than the string arguments contained.
+    // Count the output towards the execution limit too: printing a map can produce far more text than the string
+    // arguments contained.
     this.#step(at.offset, Math.floor(result.length / STEP_LENGTH));
     return result;
   }

@@ -7,7 +7,10 @@ import { ArgumentError, isTrue, typeName, type Value } from "./value.ts";
 
 type TemplateFunction = (args: readonly Value[]) => Value;
 
-/** A function with its minimum and maximum number of arguments. `most` is Infinity for a variadic function. */
+/**
+ * A template function with its minimum (`least`) and maximum (`most`) number of arguments. `most` is Infinity for a
+ * variadic function.
+ */
 type Entry = { least: number; most: number; call: TemplateFunction };
 
 function takes(least: number, most: number, call: TemplateFunction): Entry {
@@ -71,7 +74,7 @@ function textOf(value: Value | undefined): string {
   throw new ArgumentError("expected a string argument");
 }
 
-/** Implements one step of `index`. A missing map key yields "", whereas `.Map.key` fails. */
+/** Looks up one key for the `index` function. A missing map key yields "", whereas `.Map.key` fails. */
 function indexOne(value: Value, key: Value): Value {
   if (value instanceof Map) {
     if (typeof key !== "string") throw new ArgumentError("a map index must be a string");

@@ -6,9 +6,9 @@ import { TemplateError } from "./value.ts";
 
 export type Token =
   | { type: "dot" | "space" }
-  /** `.Name`. Unless a space precedes it, it selects a field of the previous operand. */
+  /** A field access such as `.Name`. Unless a space precedes it, it applies to the previous operand. */
   | { type: "field"; name: string }
-  /** The name includes the leading `$`. */
+  /** A variable. The name includes the leading `$`. */
   | { type: "variable"; name: string }
   /** A keyword, a named constant such as `true`, or a function name. */
   | { type: "word"; name: string }
@@ -40,7 +40,7 @@ const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
 /** @throws {TemplateError} when an action is malformed or the template has too many tokens. */
 export function lexTemplate(text: string): Segment[] {
   const pieces: Segment[] = [];
-  // Drop empty text: in a loop it would take time without counting towards the output limit.
+  // Drop empty text segments: inside a loop they would use CPU time without counting towards the output size limit.
   const addText = (piece: string) =>
     void (piece === "" || pieces.push({ type: "text", text: piece }));
   let position = 0;
@@ -63,7 +63,8 @@ export function lexTemplate(text: string): Segment[] {
 }
 
 /**
- * Reads one action. `end` is the position after the action and any whitespace that it trims. A comment has no tokens.
+ * Reads one `{{…}}` action. The returned `end` is the position after the action and after any whitespace that `-}}`
+ * trims. A template comment yields no tokens.
  */
 function readAction(
   text: string,

@@ -65,7 +65,10 @@ class Parser {
   #variables = ["$"];
   #depth = 0;
   #rangeDepth = 0;
-  /** The number of enclosing blocks that rebind the dot. Infinity inside a definition, which also rebinds `$`. */
+  /**
+   * The number of enclosing `with` and `range` blocks, in which `.` is no longer the root data. Infinity inside a
+   * `define` block, where `$` is not the root data either.
+   */
   #otherDot = 0;
 
   constructor(pieces: readonly Segment[], functions: ReadonlySet<string>) {
@@ -189,7 +192,7 @@ class Parser {
     const commands: Operand[][] = [];
     do {
       commands.push(this.#readCommand(rest, commands.length > 0));
-      // Go accepts a trailing `|`.
+      // Stop at the end of the action, because Go accepts a trailing `|`.
     } while (rest.takeSign("|") && !rest.isAtEnd());
     if (isAssignment) for (const name of variables) this.#mustKnow(name, rest);
     else this.#variables.push(...variables);

@@ -7,13 +7,18 @@
 export type Value = string | bigint | number | boolean | null | Map<string, Value> | Struct;
 export type Struct = { readonly [field: string]: Value };
 
-/** The maximum length of a template's output and of intermediate strings. It exceeds the size limit of a config. */
+/**
+ * The maximum length of a template's output and of intermediate strings. It is larger than the largest allowed config.
+ */
 export const TEXT_LENGTH_MAX = 4 * 1024 * 1024;
 
 /** A function was called with invalid arguments. The evaluator adds the position in the template. */
 export class ArgumentError extends Error {}
 
-/** A template failed to parse or execute. `word` is the offending text, kept out of the message as it may be secret. */
+/**
+ * Thrown when a template fails to parse or execute. `word` is the offending text, which is kept out of the message
+ * because it may be part of a secret.
+ */
 export class TemplateError extends Error {
   readonly why: string;
   /** The position of the failing action's `{{`. */

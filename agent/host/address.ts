@@ -12,7 +12,10 @@ export type Interfaces = Record<string, string[]>;
 const CONTAINER_INTERFACES =
   /^(docker|br-|veth|sh[0-9a-f]{8}$|shmesh|viashoal$|lo$|docker_gwbridge)/;
 
-/** Bridges of other software. Many hosts share their addresses, and some exist only while a container runs. */
+/**
+ * Bridges created by other container and VM software. Their addresses do not identify a host: many hosts have the same
+ * address, and some bridges exist only while a container runs.
+ */
 const OTHERS_BRIDGES = /^(podman|cni|virbr|lxdbr|lxcbr|incusbr|nerdctl|vmnet|vboxnet)/;
 
 export function localInterfaces(): Interfaces {
@@ -55,7 +58,10 @@ export function localAddresses(
 
 const LINK_LOCAL = /^(?:fe[89ab]|169\.254\.)/i;
 
-/** Returns undefined on a system error (usually too many open files), so that the caller can try later. */
+/**
+ * Calls `read`, and returns undefined if it fails with a system error (usually too many open files), so that the caller
+ * can retry later.
+ */
 export function orNothing<T>(read: () => T): T | undefined {
   try {
     return read();
@@ -65,7 +71,9 @@ export function orNothing<T>(read: () => T): T | undefined {
   }
 }
 
-/** Polling interval for the host's addresses. DHCP and VPNs assign them some time after boot, and change them. */
+/**
+ * How often the host's addresses are polled. DHCP and VPNs assign addresses some time after boot, and can change them.
+ */
 const ADDRESSES_CHECK_MS = 15_000;
 
 /** Calls `onChange` whenever the result of `localAddresses` changes. */
@@ -87,7 +95,7 @@ export function watchAddresses(
 
 export type HostPort = { host: string; port: number };
 
-/** @throws {ClusterError} invalid-argument with Docker's wording, naming `field`. */
+/** Parses `host[:port]`. @throws {ClusterError} `invalid-argument` with Docker's message, which names `field`. */
 export function parseHostPort(text: string, field: string, defaultPort: number): HostPort {
   const refuse = (why: string) =>
     new ClusterError("invalid-argument", `invalid ${field} "${text}": ${why}`);
@@ -179,9 +187,9 @@ export async function addressTowards(remotes: readonly string[]): Promise<string
 }
 
 /**
- * Applies Docker's rules. AdvertiseAddr defaults to the listen address unless that is 0.0.0.0, then to the host's only
- * address. A joining host with several addresses uses `onTheWay`, its source address towards the managers. DataPathAddr
- * defaults to the advertised address.
+ * Chooses the addresses by Docker's rules. AdvertiseAddr defaults to the listen address or, if that is 0.0.0.0, to the
+ * host's only address. A joining host with several addresses uses `onTheWay`, the source address of its route to the
+ * managers. DataPathAddr defaults to the advertised address.
  */
 export function chooseAddresses(
   request: { ListenAddr?: string; AdvertiseAddr?: string; DataPathAddr?: string },

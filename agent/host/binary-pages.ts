@@ -9,7 +9,10 @@ import { dlopen, FFIType } from "bun:ffi";
 import { readFileSync, readlinkSync } from "node:fs";
 
 const MADV_DONTNEED = 4;
-/** The first release follows startup. Later ones are infrequent, because each takes a few milliseconds. */
+/**
+ * The delay before the binary's pages are first released, when startup is over. Later releases are infrequent, because
+ * each takes a few milliseconds.
+ */
 const FIRST_AFTER_MS = 15_000;
 const PERIOD_MS = 300_000;
 

@@ -10,14 +10,15 @@ import { dlopen, FFIType, ptr } from "bun:ffi";
 const RLIMIT_CORE = 4;
 const LIMIT_BYTES = 1n;
 
-/** Applies to this process and its children. */
+/** Disables core dumps for this process and its children. */
 export function forbidCoreDumps(): void {
   const libc = dlopen("libc.so.6", {
     setrlimit: { args: [FFIType.i32, FFIType.ptr], returns: FFIType.i32 },
   });
   // struct rlimit: soft limit and hard limit.
   const limit = new BigUint64Array([LIMIT_BYTES, LIMIT_BYTES]);
-  // Fails if the hard limit is already zero, which also disables dump files.
+  // The result is ignored: the call fails if the hard limit is already zero, in which case no dump files are written
+  // anyway.
   libc.symbols.setrlimit(RLIMIT_CORE, ptr(limit));
   libc.close();
 }

@@ -1,6 +1,6 @@
 /**
- * The settings of dockerd that Swarm reads and the Engine API does not report. Settings that the engine applies to
- * every container, such as `default-ulimits`, need nothing from shoal.
+ * Reads the dockerd settings that affect Swarm but that the Engine API does not report. Settings that the engine
+ * applies to every container by itself, such as `default-ulimits`, are not needed here.
  *
  * Source: moby daemon/config/config.go.
  */
@@ -32,16 +32,19 @@ const fileSchema = z.looseObject({
 
 export type EngineConfig = {
   defaultAdvertiseAddr?: string;
-  /** The entry `overlay` of `default-network-opts`. */
+  /** The default options for overlay networks, from dockerd's `default-network-opts` setting. */
   overlayOptions: Record<string, string>;
   dns: { servers: string[]; search: string[]; options: string[] };
   /** The file that the engine reads in place of the host's resolv.conf. */
   resolvConfPath?: string;
-  /** The keys of UNUSED_NUMBERS that are set. */
+  /** The names of the dockerd settings that are set but have no effect in shoal (see UNUSED_NUMBERS). */
   unused: string[];
 };
 
-/** Reads the flags and the configuration file of the running dockerd. An engine that is not found has no settings. */
+/**
+ * Reads the flags and the configuration file of the running dockerd. Returns empty settings if the dockerd process is
+ * not found.
+ */
 export function readEngineConfig(engineSocket: string): EngineConfig {
   const { args, fileText } = readSources(engineSocket);
   return parseEngineConfig(args, fileText);
@@ -58,14 +61,17 @@ export function engineUsesIptables(engineSocket: string): boolean {
 }
 
 function readSources(engineSocket: string): { args: string[]; fileText: string } {
-  // By default both the socket and the pid file are in /run.
+  // Look for dockerd's PID file next to its socket. By default both are in /run.
   const pid = readOrEmpty(join(dirname(engineSocket), "docker.pid")).trim();
   const args = /^\d+$/.test(pid) ? readOrEmpty(`/proc/${pid}/cmdline`).split("\0") : [];
   const path = flagValues(args, "config-file").at(-1) ?? DEFAULT_CONFIG_FILE;
   return { args, fileText: args[0] ? readOrEmpty(path) : "" };
 }
 
-/** Combines dockerd's arguments with the text of its configuration file; dockerd refuses a setting that is in both. */
+/**
+ * Combines dockerd's arguments with the text of its configuration file. They cannot conflict, because dockerd refuses
+ * to start if a setting is in both.
+ */
 export function parseEngineConfig(args: readonly string[], fileText: string): EngineConfig {
   const file = fileSchema.safeParse(jsonOrEmpty(fileText)).data ?? fileSchema.parse({});
   const overlayOptions = { ...file["default-network-opts"].overlay };
@@ -135,7 +141,10 @@ export function readOrEmpty(path: string): string {
   }
 }
 
-/** The file may be missing, or may have been broken by an edit after the engine started. */
+/**
+ * Parses dockerd's configuration file. Returns an empty object if the file is missing, or was broken by an edit after
+ * the engine started.
+ */
 function jsonOrEmpty(text: string): unknown {
   try {
     return JSON.parse(text.trim());

@@ -1,15 +1,15 @@
-/** The DNS settings that the engine gives to a container that sets none. */
+/** The DNS settings that the Docker Engine gives to a container that has no DNS settings of its own. */
 import { type EngineConfig, readEngineConfig, readOrEmpty } from "./engine-config.ts";
 
 export type EngineDns = EngineConfig["dns"];
 
 const HOST_FILE = "/etc/resolv.conf";
-/** The engine reads this one instead if the host's file names only the stub of systemd-resolved. */
+/** The engine reads this file instead of /etc/resolv.conf if the latter lists only systemd-resolved's stub resolver. */
 const RESOLVED_FILE = "/run/systemd/resolve/resolv.conf";
 
 /**
- * `servers` is empty unless dockerd has the setting `dns` or `resolv-conf`: the host's servers are read by
- * net/dns/upstream.ts.
+ * Reads the engine's default DNS settings. `servers` is empty unless dockerd is configured with `dns` or `resolv-conf`,
+ * because net/dns/upstream.ts reads the host's own DNS servers.
  */
 export function readEngineDns(engineSocket: string): EngineDns {
   return resolveEngineDns(readEngineConfig(engineSocket), readOrEmpty);
@@ -28,9 +28,9 @@ export function resolveEngineDns(
   return withDefaults(dns, servers.join() === "127.0.0.53" ? read(RESOLVED_FILE) : text);
 }
 
-/** Fills in search domains and options that dockerd does not set from the text of the host's resolv.conf. */
+/** If dockerd sets no search domains or no options, takes them from the text of the host's resolv.conf. */
 function withDefaults({ servers, search, options }: EngineDns, resolvConf: string): EngineDns {
-  // Source: resolv.conf(5). The last search line counts, and options add up.
+  // The last `search` line wins, whereas `options` lines accumulate. Source: resolv.conf(5).
   const domains = search.length > 0 ? search : (linesOf(resolvConf, "search").at(-1) ?? []);
   return {
     servers,

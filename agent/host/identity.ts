@@ -22,28 +22,34 @@ export type NodeIdentity = {
   listenAddr: string;
   /** `host:port` advertised to other nodes. The host part is this node's own address. */
   advertiseAddr: string;
-  /** Underlay IPv4 address for VXLAN. */
+  /** The host's IPv4 address for VXLAN overlay traffic. */
   dataPathAddr: string;
-  /** The interface that has or had that address. A worker follows its address changes. Absent until it is found. */
+  /**
+   * The network interface on which `dataPathAddr` was found, or absent if it has not been found yet. If this interface
+   * gets a new address, a worker switches to that address.
+   */
   dataPathDevice?: string;
-  /** This worker's address has changed, and the managers have not been notified yet. */
+  /** True if this worker's address has changed and the managers have not been notified yet. */
   hasMoved?: boolean;
   /** The last known managers, used to reconnect to the cluster. */
   managers: ManagerAddress[];
-  /** The Raft members, as last reported by a leader. */
+  /** The IDs of the managers in the Raft group, as last reported by a leader, with the Raft index of that report. */
   named?: NamedManagers;
   /**
-   * The bootstrap node's first proposal (cluster, node, networks). It is kept until applied, so that a crash cannot
-   * leave a cluster without these objects.
+   * On the node that ran `swarm init`: the Raft proposal that creates the initial cluster, node and network objects. It
+   * is kept here until it is applied, so that a crash cannot leave the cluster without these objects.
    */
   pendingInit?: Proposal;
-  /** --force-new-cluster was interrupted and is repeated at the next start. */
+  /** True if --force-new-cluster has not completed yet, so that it must be repeated at the next start. */
   isForcePending?: boolean;
   /** Managers removed by --force-new-cluster. Their Raft messages are ignored; see manager.ts. */
   formerManagers?: string[];
 };
 
-/** @throws {ClusterError} internal when the file is damaged; `unsupportedFormatError` when a newer version wrote it. */
+/**
+ * Reads node.json. Returns undefined if the node is not in a cluster.
+ * @throws {ClusterError} if the file is damaged, or was written in a newer format.
+ */
 export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   const text = readText(join(dataDir, "node.json"));
   if (text === undefined) return undefined;
@@ -69,7 +75,7 @@ export function loadIdentity(dataDir: string): NodeIdentity | undefined {
   return value as NodeIdentity;
 }
 
-/** Replaces node.json atomically: a crash leaves the old file or the new one, on disk. */
+/** Replaces node.json atomically, so that a crash leaves either the old file or the new file. */
 export function saveIdentity(dataDir: string, identity: Omit<NodeIdentity, "formatVersion">): void {
   mkdirSync(dataDir, { recursive: true, mode: 0o700 });
   const text = JSON.stringify({ formatVersion: FORMAT_VERSION, ...identity }, null, 2);

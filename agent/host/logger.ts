@@ -5,7 +5,10 @@ import pino, { type Logger } from "pino";
 export type { Logger } from "pino";
 
 const STDERR = 2;
-/** Source: sd-daemon(3). journald removes the prefix and stores it as the entry's priority. */
+/**
+ * The syslog priority prefix of each log level. journald strips the prefix and stores it as the entry's priority.
+ * Source: sd-daemon(3).
+ */
 const SYSLOG_PREFIXES: Record<string, string> = {
   fatal: "<2>",
   error: "<3>",
@@ -14,7 +17,7 @@ const SYSLOG_PREFIXES: Record<string, string> = {
   debug: "<7>",
   trace: "<7>",
 };
-/** Logged fields that would overwrite the line's own keys, and the names that they get instead. */
+/** Renames logged fields that would otherwise overwrite a log line's built-in `level` and `time` keys. */
 const RENAMED_KEYS = new Map([
   ["level", "levelValue"],
   ["time", "timeValue"],
@@ -35,7 +38,7 @@ export function createLogger(level: string): Logger {
             Object.entries(fields).map(([key, value]) => [RENAMED_KEYS.get(key) ?? key, value]),
           ),
       },
-      // Registry credentials and keys never reach a log line, whatever object is logged.
+      // Redact credentials and keys, in case a logged object contains them.
       redact: {
         paths: ["*.keyPem", "*.JoinToken", "*.token", "*.RegistryAuth", "*.UnlockKey"],
         censor: "…",
@@ -43,7 +46,8 @@ export function createLogger(level: string): Logger {
     },
     {
       write: (line) => {
-        // pino repeats a key that a child logger or a call sets again. Parsing keeps the last, most specific value.
+        // pino writes a key twice if a child logger or a log call sets it again. Parsing the line keeps only the last,
+        // most specific value.
         const entry = JSON.parse(line) as { level: string };
         const prefix = hasPriorities ? (SYSLOG_PREFIXES[entry.level] ?? "") : "";
         destination.write(`${prefix}${JSON.stringify(entry)}\n`);
@@ -52,7 +56,10 @@ export function createLogger(level: string): Logger {
   );
 }
 
-/** JOURNAL_STREAM is inherited even if standard error is redirected, so compare the two. Source: systemd.exec(5). */
+/**
+ * Returns true if standard error is connected to journald. JOURNAL_STREAM is inherited even if standard error is
+ * redirected, so its device and inode are compared with those of standard error. Source: systemd.exec(5).
+ */
 function isStderrJournald(): boolean {
   const stream = process.env["JOURNAL_STREAM"];
   if (stream === undefined) return false;

@@ -9,6 +9,6 @@ export function plainText(text: string): string {
 }
 
 export function plainLine(text: string): string {
-  // oxlint-disable-next-line no-control-regex -- they are what is to go
+  // oxlint-disable-next-line no-control-regex -- the pattern is meant to match control characters
   return text.replaceAll(/[\u0000-\u001f\u007f-\u009f]+/g, " ");
 }

@@ -1,7 +1,7 @@
 /**
- * A bounded map that keeps at least the newest `keptMin` keys and at most twice as many. It alternates between two
- * maps, because repeatedly deleting a Map's oldest key is slow: finding that key scans all earlier deletions (measured:
- * 14% of a loaded leader's main thread).
+ * A bounded map that keeps at least the newest `keptMin` keys and at most twice as many. It alternates between two Maps
+ * and discards the older Map as a whole. Deleting a Map's oldest key one at a time is slow, because finding that key
+ * scans past all earlier deletions (measured: 14% of a busy leader's main thread).
  */
 export type Recent<V> = {
   get(key: string): V | undefined;

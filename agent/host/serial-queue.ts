@@ -1,9 +1,12 @@
 /**
- * Serializes this manager's changes that allocate the next free address, number or subnet. Concurrent changes would all
- * pick the same value, and all but one would be rejected. Conflicts with other managers are rare and are retried.
+ * Runs a manager's allocations of the next free address, number or subnet one at a time. Concurrent allocations would
+ * all pick the same value, and all but one would be rejected. Conflicts with other managers are rare and are retried.
  */
 
-/** Longest wait for the previous change. After that both may pick the same value, which costs a retry. */
+/**
+ * The longest time that an allocation waits for the previous one. After that, both may pick the same value, and one of
+ * them must be retried.
+ */
 const WAIT_MS_MAX = 2_000;
 
 export type SerialQueue = <T>(run: () => Promise<T>) => Promise<T>;

@@ -2,7 +2,10 @@
 import type { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 
-/** Prefix of a schema message that is the complete error text, used where the wording must match Swarm's. */
+/**
+ * If a schema's error message starts with this marker, the rest is used as the complete error, without the usual
+ * "invalid value for …" prefix. Used where the wording must match Swarm's.
+ */
 export const WHOLE_TEXT = "\0";
 
 /** @throws {ClusterError} invalid-argument naming the first invalid field. */

@@ -40,8 +40,9 @@ function openLibc() {
 }
 
 /**
- * Returns the peer's PID: on a client socket the process that called listen(), even if it has exited, and on a server
- * socket the process that connected. Undefined if the kernel does not report it.
+ * Returns the PID of the process at the other end of a Unix socket, or undefined if the kernel does not report it. For
+ * a client socket, this is the process that called listen(), even if it has since exited. For a server socket, it is
+ * the process that connected.
  */
 export function peerPidOf(socket: net.Socket): number | undefined {
   return credentialsOf(socket)?.[0] || undefined;

@@ -1,7 +1,6 @@
 /**
- * sd_notify without a library: one datagram to the socket that systemd names. Bun has no unix
- * datagram sockets, so libc is called directly. Does nothing outside systemd.
- * Source: sd_notify(3).
+ * Implements sd_notify(3) by sending one datagram to the socket in NOTIFY_SOCKET. Bun has no Unix datagram sockets, so
+ * libc is called directly. Does nothing outside systemd.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 
@@ -23,7 +22,8 @@ export function notifySystemd(state: string): void {
   const fd = libc.symbols.socket(AF_UNIX, SOCK_DGRAM, 0);
   if (fd < 0) return;
   const name = Buffer.from(path);
-  // sockaddr_un: family (little endian on every platform Bun runs on), then the path; "@" is abstract.
+  // Build a struct sockaddr_un: the address family (little-endian on every platform that Bun supports), then the path.
+  // A leading "@" denotes an abstract socket.
   const address = Buffer.concat([Buffer.from([AF_UNIX, 0]), name, Buffer.from([0])]);
   if (path.startsWith("@")) address[2] = 0;
   const length = path.startsWith("@") ? address.length - 1 : address.length;

@@ -1,4 +1,7 @@
-/** The version and commit of this binary, set by scripts/build.ts. From source, the version comes from package.json. */
+/**
+ * The version and commit of this binary, set by scripts/build.ts. When running from source, the version comes from
+ * package.json.
+ */
 import { readFileSync } from "node:fs";
 
 declare const SHOAL_VERSION: string | undefined;

@@ -1,4 +1,4 @@
-/** The main thread's side of the typed thread protocol; see core/threads/worker-server.ts. */
+/** Sends typed requests from the main thread to a worker thread. The other side is core/threads/worker-server.ts. */
 import { type MessagePort, type Worker } from "node:worker_threads";
 import { ClusterError, fromErrorBody } from "../../core/errors.ts";
 import type {
@@ -19,7 +19,10 @@ export type WorkerName =
 export type SpawnWorker = (name: WorkerName) => Worker;
 
 export type WorkerClient<I, A, O> = {
-  /** @throws {ClusterError} the worker's error; unavailable if the worker exits first; deadline. */
+  /**
+   * Sends a request to the worker thread and returns its response.
+   * @throws {ClusterError} the worker's own error; `unavailable` if the thread exits first; `deadline` on timeout.
+   */
   request(input: I, options?: { port?: MessagePort; timeoutMs?: number }): Promise<A>;
   notify(input: I): void;
   onOutput(handler: (output: O) => void): void;

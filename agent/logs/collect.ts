@@ -5,7 +5,7 @@
  * `follow`, lines are delivered as they arrive, in order per task. Tasks that start later are included, and an
  * unreachable node is reported at once and retried.
  *
- * 1. However slow the client is, each node's stream pauses after one window of unread data.
+ * 1. Memory use is bounded even for a slow client: a node's stream pauses when its flow control window is full.
  * 2. No stream, timer or listener outlives close().
  * 3. No line is repeated: a lost stream resumes after the last line of each task.
  */
@@ -21,11 +21,14 @@ import { createResume, type RequestedTask } from "./resume.ts";
 export const WINDOW_BYTES = 128 * 1024;
 export const TOTAL_WINDOW_BYTES = 8 * 1024 * 1024;
 const WINDOW_BYTES_MIN = 8 * 1024;
-/** The delay between a state change and the search for new tasks. */
+/** After the cluster state changes, the log waits this long before it looks for new tasks to include. */
 const REFRESH_MS = 200;
 
 export type LogDeps = {
-  /** @throws {ClusterError} unavailable if there is no leader or this node is not a manager. */
+  /**
+   * Prepares the connections over which one request reads the nodes' logs.
+   * @throws {ClusterError} `unavailable` if there is no leader or this node is not a manager.
+   */
   link(): Promise<LogLink>;
   /** Reads this manager's local state. @throws {ClusterError} unavailable if the node is no longer a manager. */
   readLocal<T>(read: (view: ClusterView) => T): T;
@@ -113,7 +116,8 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
       isFirstTime ? wish : {},
     );
     if (!wish.follow) for (const id of unplaced) reasons.add(`task ${id} has not been scheduled`);
-    // Register all nodes first, because each node's window depends on their number.
+    // Register all nodes before opening any stream, because each stream's flow control window depends on the number of
+    // nodes.
     for (const nodeId of byNode.keys()) {
       if (!nodes.has(nodeId)) nodes.set(nodeId, nodeLogs(nodeId));
     }
@@ -208,7 +212,10 @@ function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task
   return task ? [task] : [];
 }
 
-/** Returns whether the service or task is gone, or the task has exited and its log was requested. */
+/**
+ * Returns true if a followed log will get no new tasks: the service or task was removed, or the task has exited and its
+ * log has already been requested from its node (`known`).
+ */
 function hasEnded(
   view: ClusterView,
   { kind, id }: LogRequest,
@@ -221,7 +228,10 @@ function hasEnded(
   return !task || (isTaskDead(task.status.state) && known.has(id));
 }
 
-/** Groups the tasks that have or had a container by node. `unplaced` lists the tasks that are not scheduled yet. */
+/**
+ * Groups the tasks that have or had a container by their node. The tasks that are not scheduled yet are returned in
+ * `unplaced`.
+ */
 function startedTasks(tasks: readonly Task[], past: Pick<LogRequest, "tail" | "since">) {
   const byNode = new Map<string, RequestedTask[]>();
   const unplaced: string[] = [];
@@ -238,7 +248,10 @@ function startedTasks(tasks: readonly Task[], past: Pick<LogRequest, "tail" | "s
   return { byNode, unplaced };
 }
 
-/** Builds the request for one task. `past` is empty for a task that starts later, so that all its lines are sent. */
+/**
+ * Builds the log request for one task. `past` holds the `tail` and `since` limits. It is empty for a task that started
+ * while the log was being followed, so that all its lines are sent.
+ */
 function requestedTask(
   task: Task,
   nodeId: string,

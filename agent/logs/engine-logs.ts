@@ -8,7 +8,7 @@ import { type LogRecord, RECORD_BYTES_MAX, TIME_LENGTH, utcTime } from "./record
 
 /** The timeout for the response headers. The engine may first have to search the whole log for the starting point. */
 const HEAD_TIMEOUT_MS = 30_000;
-/** A log that is not followed fails if the engine sends nothing for this long. */
+/** Without `follow`, reading a log fails if the engine sends nothing for this long. */
 const IDLE_TIMEOUT_MS = 30_000;
 const FRAME_HEAD_BYTES = 8;
 const LF = 0x0a;
@@ -17,7 +17,7 @@ const SPACE = 0x20;
 export type ContainerLogOptions = {
   socketPath: string;
   task: LogTask;
-  /** The task number to put into the records. */
+  /** The task's index within the log stream, which is written into each record to identify the task. */
   number: number;
   stdout: boolean;
   stderr: boolean;
@@ -121,7 +121,10 @@ export function createFrameSplitter(number: number): Splitter {
   };
 }
 
-/** A terminal's log has no frames: each line, and each chunk of a long line, starts with its time. */
+/**
+ * Splits the log of a container with a TTY. Such a log has no frames: each line, and each chunk of a long line, starts
+ * with a timestamp.
+ */
 export function createLineSplitter(number: number, hasDetails = false): Splitter {
   let held: Buffer = Buffer.alloc(0);
   return (piece) => {
@@ -140,8 +143,8 @@ export function createLineSplitter(number: number, hasDetails = false): Splitter
 }
 
 /**
- * Finds the end of a long line's first chunk by searching for the repeated prefix. Chunk sizes vary because the engine
- * replaces multi-byte characters that it splits.
+ * Finds where the first chunk of a long line ends, by searching for the timestamp prefix that the engine repeats before
+ * each chunk. The chunk size is not fixed, because the engine replaces multi-byte characters that it splits.
  */
 function firstChunkEnd(line: Buffer, hasDetails: boolean): number {
   if (line.length <= CHUNK_BYTES) return line.length;

@@ -1,4 +1,7 @@
-/** Adapts log streams to the six `logs-*` RPC notes, the only log protocol that releases up to 0.2.0 speak. */
+/**
+ * Carries log streams over the six one-way `logs-*` RPC messages, which are the only log protocol that shoal 0.2.0 and
+ * older support.
+ */
 import type { LogOpen, LogTask, RpcNote, RpcNotes } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import { LOG_TASKS_MAX } from "../../net/rpc/schemas.ts";
@@ -10,11 +13,14 @@ import {
   truncateReason,
 } from "./stream.ts";
 
-/** A log request opens one stream per node, all on one connection to the leader. */
+/** The limit is high because one log request opens a stream per node, all on the same connection to the leader. */
 const STREAMS_PER_CONNECTION_MAX = 10_000;
 const RESEND_MS = 50;
 
-/** Returns an opener for the peer's logs. When the connection closes, its streams end with `lostReason`. */
+/**
+ * Returns a function that opens log streams over an RPC connection. If the connection closes, the streams end with
+ * `lostReason`.
+ */
 export function openOver(
   connection: RpcConnection,
   lostReason: (open: LogOpen) => string,
@@ -60,7 +66,10 @@ export function openOver(
   };
 }
 
-/** Lets the peer open log streams through `opener`. They close when the connection does. */
+/**
+ * Serves the peer's log requests on an RPC connection, using `opener`. The streams are closed when the connection
+ * closes.
+ */
 export function serveOver(connection: RpcConnection, opener: LogOpener): void {
   const send = noteSender(connection);
   const streams = new Map<number, LogStream>();
@@ -96,8 +105,8 @@ export function serveOver(connection: RpcConnection, opener: LogOpener): void {
 }
 
 /**
- * Returns a function that sends notes in order, and retries while the connection's queue is full. The streams' flow
- * control windows bound the backlog.
+ * Returns a function that sends one-way RPC messages in order, and retries while the connection's send queue is full.
+ * The backlog is bounded by the log streams' flow control windows.
  */
 function noteSender(connection: RpcConnection) {
   let waiting: (() => boolean)[] = [];

@@ -1,6 +1,6 @@
 /**
- * Relays logs through the leader, as releases up to 0.2.0 do: from the requesting manager's connection to the node's
- * session. The relay neither buffers nor parses the data.
+ * Relays logs through the leader, for compatibility with shoal 0.2.0 and older. The leader forwards data between the
+ * requesting manager's connection and the node's connection, without buffering or parsing it.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -54,15 +54,16 @@ export function createLogRelay(options: {
 
 export type RelayClientDeps = {
   selfId: NodeId;
-  /** This manager's own relay, which is used while it is the leader. */
+  /** This manager's own log relay, which is used directly if this manager is the leader. */
   relay: Pick<LogRelay, "open">;
   leader(): ManagerAddress | undefined;
   connect(leader: ManagerAddress): Promise<RpcConnection>;
 };
 
 /**
- * Connects one log request to the leader's relay, on first use and again after the connection or the leader is lost.
- * The request has its own connection, so that logs neither delay Raft messages nor outlive their reader.
+ * Connects to the leader's log relay for one log request. It connects on first use, and reconnects if the connection is
+ * lost or the leader changes. Each request has its own connection, so that logs do not delay Raft messages and the
+ * streams end when the request does.
  */
 export function createRelayClient(deps: RelayClientDeps): {
   /** @throws {ClusterError} unavailable or deadline if there is no reachable leader. */

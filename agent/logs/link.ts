@@ -1,4 +1,7 @@
-/** Chooses how one log request reaches each node: the local engine, a stream to the node, or the leader's relay. */
+/**
+ * Chooses how a log request reaches each node: through the local engine, over a direct connection to the node, or
+ * relayed by the leader.
+ */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -24,7 +27,11 @@ export type LogLinkDeps = RelayClientDeps & {
   openStream(nodeId: NodeId): Promise<Socket>;
 };
 
-/** @throws {ClusterError} unavailable if no leader is elected in time. Only the leader can contact the nodes. */
+/**
+ * Waits until the cluster has a leader, because only the leader can contact the nodes, and returns the means to open
+ * log streams.
+ * @throws {ClusterError} `unavailable` if no leader is elected in time.
+ */
 export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
   while (!deps.leader()) {
@@ -41,7 +48,8 @@ export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
       if (isNodeOffline(error)) {
         throw new ClusterError("unavailable", `node ${nodeId} is not available`);
       }
-      // The node or the leader runs a released version, or the node could not dial this manager.
+      // Fall back to relaying through the leader. Either the node or the leader is too old for direct connections, or
+      // the node could not connect to this manager.
       return relay.opener();
     }
   };

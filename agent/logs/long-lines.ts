@@ -19,13 +19,13 @@ export function prefixOf(payload: Uint8Array, hasDetails: boolean): Buffer {
 type PartialLine = { first: LogRecord; prefix: Buffer; parts: Uint8Array[]; bytes: number };
 
 /**
- * Returns a function that takes one container's next records and returns its complete lines. A line longer than
- * RECORD_BYTES_MAX becomes several records. `isEnd` also releases unfinished lines.
+ * Returns a function that takes one container's next log records and returns the lines that are now complete. A line
+ * longer than RECORD_BYTES_MAX is returned as several records. If `isEnd` is true, unfinished lines are returned too.
  */
 export function createLineJoiner(
   hasDetails: boolean,
 ): (records: readonly LogRecord[], isEnd: boolean) => LogRecord[] {
-  // By stream: chunks of stdout and stderr interleave.
+  // The unfinished line of each stream. They are kept separately because chunks of stdout and stderr can interleave.
   const partials = new Map<number, PartialLine>();
   return (records, isEnd) => {
     const lines: LogRecord[] = [];
@@ -41,7 +41,7 @@ export function createLineJoiner(
         const rest = payload.subarray(partial.prefix.length);
         const isSameLine = partial.prefix.equals(payload.subarray(0, partial.prefix.length));
         if (isSameLine && partial.bytes + rest.length <= RECORD_BYTES_MAX) {
-          // Copied, because a view would keep the whole read buffer alive.
+          // Copy the bytes, because a view would keep the whole read buffer in memory.
           partial.parts.push(Buffer.from(rest));
           partial.bytes += rest.length;
           if (isLast) release(partial);

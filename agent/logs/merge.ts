@@ -63,7 +63,9 @@ function newHead<R extends LogRecord>(
   return { source, at: 0, batch, time, rank };
 }
 
-/** Keeps a source's sort key from decreasing when its timestamps jump backwards. */
+/**
+ * Returns the later of two timestamps. This keeps a log's sort key from decreasing if its timestamps jump backwards.
+ */
 function laterOf(time: string, other: string): string {
   return time > other ? time : other;
 }

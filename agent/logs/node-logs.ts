@@ -1,4 +1,7 @@
-/** Manages one node's log stream within a collection: reopens the stream after failures and buffers unread lines. */
+/**
+ * Manages the log stream from one node for a `service logs` request: reopens the stream after failures and buffers
+ * unread lines.
+ */
 import { backOffMs } from "../../core/back-off.ts";
 import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
 import type { LogLink } from "./link.ts";
@@ -9,13 +12,18 @@ import type { LogStream } from "./stream.ts";
 
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 5_000;
-/** A first stream that ends sooner than this means that the node is unreachable, which is reported at once. */
+/**
+ * If the first stream to a node ends within this time, the node is considered unreachable and is reported immediately.
+ */
 const SHORT_MS = 1_000;
 /** How long to wait for the node to confirm the request. */
 const OPEN_TIMEOUT_MS = 10_000;
-/** Failed retries before a previously connected node is reported. Moving a session to a new leader takes 1-2 s. */
+/**
+ * The number of failed reconnection attempts before the client is warned about a node. Some are tolerated because a
+ * node needs 1-2 s to reconnect after a leader change.
+ */
 const QUIET_FAILURES_MAX = 3;
-/** Without `follow`: the number of attempts for a node whose state is ready. */
+/** Without `follow`: the number of attempts to open a stream to a node that the cluster lists as ready. */
 const OPEN_TRIES_MAX = 4;
 
 export type Line = LogRecord & { ref: LogTaskRef };
@@ -23,7 +31,10 @@ export type Line = LogRecord & { ref: LogTaskRef };
 export type NodeLogs = {
   /** Requests the logs of more tasks on this node. */
   add(tasks: RequestedTask[]): void;
-  /** Removes and returns the oldest batch of lines, which may be empty, and lets the node send as many bytes again. */
+  /**
+   * Removes and returns the oldest buffered batch of lines, which may be empty. This also allows the node to send that
+   * many more bytes.
+   */
   take(): Line[];
   /** Returns whether unread lines are buffered. */
   isWaiting(): boolean;
@@ -37,7 +48,7 @@ export type NodeLogsOptions = {
   link: LogLink;
   resume: Resume;
   wish: Pick<LogOpen, "stdout" | "stderr" | "follow" | "details">;
-  /** Returns this node's flow control window. */
+  /** Returns the flow control window: how many unread bytes the node may send. */
   windowBytes(): number;
   /** Returns whether the node is ready according to the cluster state. */
   isReady(): boolean;
@@ -119,7 +130,7 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
     if (reason === undefined) return;
     failures += 1;
     const isUnbegun = taskCount === 0 && !hasLines;
-    // A ready node without a session is probably connecting to a new leader.
+    // Retry if the node is listed as ready, because it is probably just reconnecting to a new leader.
     if (isUnbegun && failures < OPEN_TRIES_MAX && options.isReady()) retry(tasks, RETRY_MS_MIN);
     else tell(reason);
   };
@@ -131,7 +142,8 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
       return;
     }
     if (reason === undefined) {
-      // The stream ended normally before the node received the tasks that were added last.
+      // The stream ended normally, but before the node received the most recently added tasks. Request those tasks
+      // again.
       retry(unserved, 0);
       return;
     }

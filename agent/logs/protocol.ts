@@ -17,14 +17,17 @@ import { type LogOpener, type LogSink, type LogStream, truncateReason } from "./
 
 const RECORDS = 0;
 const END = 1;
-/** How long the node waits for the request after it has dialled. */
+/** How long the node waits for the log request after it has connected to the manager. */
 const REQUEST_TIMEOUT_MS = 10_000;
-/** Heartbeats reveal a dead manager. TCP keepalive does not, because it is off while sent data is unacknowledged. */
+/**
+ * How often the manager sends a heartbeat, so that the node can detect a dead manager. TCP keepalive is not enough,
+ * because it is inactive while sent data is unacknowledged.
+ */
 const HEARTBEAT_MS = 5_000;
 /** How long the node waits for a heartbeat. Retransmissions on a poor link can delay one by tens of seconds. */
 const IDLE_TIMEOUT_MS = 90_000;
 
-/** The frame size bounds this list. */
+/** This list needs no length limit, because the frame size is limited. */
 const taskList = z.array(logTask);
 const request = logOpen.extend({ tasks: taskList });
 
@@ -80,7 +83,10 @@ export function serveLogs(
   idleTimeoutMs = IDLE_TIMEOUT_MS,
 ): void {
   let stream: LogStream | undefined;
-  /** Bytes that were written while the socket's buffer was full. They are granted when it drains. */
+  /**
+   * The number of bytes written while the socket's buffer was full. When the socket drains, the log reader is allowed
+   * to send that many more.
+   */
   let bufferedBytes = 0;
   const stop = () => {
     clearTimeout(timer);
@@ -91,7 +97,7 @@ export function serveLogs(
   const sink: LogSink = {
     data: (bytes) => {
       const hasSpace = frames.send(Uint8Array.of(RECORDS), bytes);
-      // Not synchronously: the writer starts to wait for the grant only after this call returns.
+      // Defer the flow control credit, because the writer starts waiting for it only after this call returns.
       if (hasSpace) queueMicrotask(() => stream?.grant(bytes.length));
       else bufferedBytes += bytes.length;
     },

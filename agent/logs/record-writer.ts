@@ -1,4 +1,4 @@
-/** Sends log records in batches, and makes writers wait while the flow control window is used up. */
+/** Sends log records in batches, and makes callers wait while the flow control window is full. */
 import { encodeRecords, type LogRecord, recordBytes } from "./record.ts";
 
 /** The batch size. A smaller batch is sent if no more records arrive in the same event loop tick. */

@@ -16,7 +16,7 @@ export const RECORD_HEAD_BYTES = 8;
 export const TIME_LENGTH = 30;
 /** The size limit of a record. Engines split lines at 16 KiB, so a longer engine frame is invalid. */
 export const RECORD_BYTES_MAX = 1024 * 1024;
-/** The task number in a record has two bytes. */
+/** The maximum number of tasks in one log stream, because a record stores the task number in two bytes. */
 export const TASKS_PER_STREAM_MAX = 65_535;
 
 /** Encodes the records into one buffer. `totalBytes` must be the sum of their recordBytes(). */

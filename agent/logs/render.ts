@@ -16,7 +16,7 @@ export type RenderOptions = {
   timestamps: boolean;
   details: boolean;
   stderr: boolean;
-  /** Write raw bytes instead of multiplexed frames. */
+  /** True if the task has a TTY, in which case raw bytes are written instead of multiplexed frames. */
   isTty: boolean;
 };
 
@@ -24,7 +24,9 @@ const NODE_KEY = "com.docker.swarm.node.id";
 const SERVICE_KEY = "com.docker.swarm.service.id";
 const TASK_KEY = "com.docker.swarm.task.id";
 const STDERR = 2;
-/** The stream number for server errors. Clients exit with the frame's text as the error message. */
+/**
+ * The stream type that Docker uses for server errors. A client exits and shows the frame's text as the error message.
+ */
 const SYSTEM_ERROR = 3;
 const SPACE = 0x20;
 const Z = 0x5a;

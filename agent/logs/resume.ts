@@ -17,7 +17,7 @@ export type Resume = {
 export function createResume(): Resume {
   const beganAtMs = Date.now();
   const lastTimes = new Map<string, string>();
-  /** For each resumed task, the time up to which records were already delivered. */
+  /** For each task whose log was reopened, the timestamp of the last line that was delivered before. */
   const seenUntil = new Map<string, string>();
   return {
     isNew: (taskId, time) => {
@@ -36,7 +36,8 @@ export function createResume(): Resume {
         seenUntil.set(id, lastTime);
         return { ref: task.ref, wish: { id, container, isTty, since: sinceOfTime(lastTime) } };
       }
-      // `tail=0` excludes old lines, but the lines written since the request started are still needed.
+      // Repeating `tail=0` would skip the lines written while the stream was down, so ask for all lines since the
+      // original request instead.
       if (tail === 0 && since === undefined) {
         return { ref: task.ref, wish: { id, container, isTty, since: String(beganAtMs / 1_000) } };
       }

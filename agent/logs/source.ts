@@ -1,6 +1,6 @@
 /**
- * Serves this node's container logs as log streams. It runs on the main thread: the work per line is small, the flow
- * control window bounds each burst, and the bytes need no copy between threads.
+ * Serves this node's container logs to managers. This code runs on the main thread, because the work per line is small,
+ * flow control limits each burst, and no bytes need to be copied between threads.
  *
  * Without `follow`, the logs of all tasks are merged by time. With `follow`, each line is sent when it is written.
  */
@@ -19,7 +19,7 @@ const FOLLOWED_MAX = 512;
 export type LogSource = { open: LogOpener };
 
 export function createLogSource(options: {
-  /** Returns undefined while the node is not in a cluster. */
+  /** Returns this node's ID, or undefined while the node is not in a cluster. */
   nodeId(): string | undefined;
   socketPath: string;
   streamsMax?: number;
@@ -56,7 +56,10 @@ function startStream(
   const writer = createRecordWriter(open.windowBytes, sink.data);
   const onFailure = (reason: string) => void reasons.push(reason);
   const reader = createTaskReader({ socketPath, open, writer, onFailure });
-  /** Collects the tasks until the stream starts, so that they are numbered in the order of their arrival. */
+  /**
+   * The tasks requested before the stream has started. They are queued here, so that all tasks are numbered in the
+   * order in which they were requested.
+   */
   let firstTasks: LogTask[] | undefined = open.tasks;
   let isOver = false;
   let taskCount = 0;
@@ -102,7 +105,8 @@ function startStream(
       if (served.length === 0) run(async () => undefined).catch(crash);
     } else run(() => reader.readAll(served, first)).catch(crash);
   };
-  // Start after the caller has received the stream. The empty first chunk confirms the request.
+  // Start asynchronously, so that the caller has the stream before the sink is called. The first, empty chunk confirms
+  // that the request was accepted.
   queueMicrotask(() => {
     if (!isOver) sink.data(new Uint8Array(0));
     const tasks = firstTasks ?? [];

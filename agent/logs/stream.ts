@@ -1,9 +1,9 @@
 /**
- * The interface of one node's log stream, which is the same for the local engine (source.ts), a stream to another
- * node (protocol.ts) and the relay for released versions (legacy-relay.ts).
+ * The interface of a log stream from one node. It is implemented for the local engine (source.ts), for a direct
+ * connection to another node (protocol.ts), and for relaying through the leader to older nodes (legacy-relay.ts).
  *
- * A stream ends exactly once: the node ends it, the reader closes it, or its connection is lost. A stream that has
- * delivered a window of data waits for `grant`.
+ * A stream ends exactly once: the node ends it, the reader closes it, or its connection is lost. When the flow control
+ * window is full, the stream pauses until the reader calls `grant`.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
@@ -15,17 +15,17 @@ export type LogSink = {
   end(end: LogEnd): void;
 };
 export type LogStream = {
-  /** Adds tasks of the same node. */
+  /** Adds more of this node's tasks to the stream. */
   more(tasks: LogTask[]): void;
-  /** Reports that the reader has consumed this many bytes, which allows as many more. */
+  /** Reports that the reader has consumed this many bytes, so that the node may send as many more (flow control). */
   grant(bytes: number): void;
-  /** The sink is not called afterwards. */
+  /** Closes the stream. The sink receives no further calls. */
   close(): void;
 };
-/** Opens a log stream. It never calls the sink before it returns. */
+/** Opens a log stream. The sink is never called synchronously. */
 export type LogOpener = (open: LogOpen, sink: LogSink) => LogStream;
 
-/** Keeps a reason within the limit of the `logEnd` schema. */
+/** The maximum length of the error message that ends a stream. It is within the limit of the `logEnd` schema. */
 const REASON_LENGTH_MAX = 4_000;
 
 export function truncateReason({ taskCount, reason }: LogEnd): LogEnd {
@@ -62,7 +62,8 @@ export function deferredStream(
     .then(
       (ready) => {
         stream = ready({ ...open, tasks }, sink);
-        // Closing the stream also releases the connection that the opener holds.
+        // If the caller has closed the stream in the meantime, open and close it anyway, because that releases the
+        // opener's connection.
         if (isClosed) stream.close();
       },
       (error: unknown) => {

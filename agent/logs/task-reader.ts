@@ -1,4 +1,4 @@
-/** Reads the container logs of one log stream from the local engine. */
+/** Reads from the local engine the container logs that one log stream has requested. */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import type { LogOpen, LogTask } from "../../net/rpc/methods.ts";
@@ -11,11 +11,13 @@ import type { RecordWriter } from "./record-writer.ts";
 /** How many containers are merged at once. More containers are merged in groups of this size. */
 const MERGED_MAX = 64;
 const RETRY_MS = 1_000;
-/** A requested container should already exist. After this many attempts, assume that it was never created. */
+/**
+ * The number of attempts to find a task's container. After that, the container is assumed never to have been created.
+ */
 const MISSING_TRIES_MAX = 5;
 const INSPECT_TIMEOUT_MS = 10_000;
 
-/** `number` is the task number that the records carry (record.ts). */
+/** Reads the logs of tasks. `number` is the task's index within the log stream, which is written into each record. */
 export type TaskReader = {
   /** Writes the existing lines of the tasks, merged by time. */
   readAll(tasks: LogTask[], firstNumber: number): Promise<void>;
@@ -33,7 +35,7 @@ export function createTaskReader(options: {
 }): TaskReader {
   const { socketPath, open, writer } = options;
   const logs = new Set<ContainerLog>();
-  /** Each function ends one retry delay early. */
+  /** The pending retry delays. Calling one of these functions ends its delay early. */
   const sleepers = new Set<() => void>();
   let isOver = false;
 
@@ -157,7 +159,7 @@ export function createTaskReader(options: {
 
 const inspectSchema = z.object({ State: z.object({ Running: z.boolean() }) });
 
-/** @throws {ClusterError} unavailable */
+/** Returns the container's state. @throws {ClusterError} `unavailable` if the engine does not respond properly. */
 async function containerState(
   socketPath: string,
   container: string,

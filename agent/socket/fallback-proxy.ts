@@ -1,7 +1,7 @@
 /**
- * Routes the requests on a socket that outlives the agent: engine requests go to the engine, all others to the agent.
- * While the agent is down, requests wait for it. After a timeout they go to the engine if it can serve them, and are
- * rejected otherwise.
+ * Routes Docker API requests in the socket proxy process (keeper.ts), which keeps running while the agent is down.
+ * Requests for the local engine go to the engine, and all others go to the agent. While the agent is down, its requests
+ * wait. After a timeout they go to the engine if the engine can serve them, and are rejected otherwise.
  *
  * 1. A cluster-only request never reaches the engine: `docker swarm init` would start the engine's own swarm mode.
  * 2. The agent's own requests always go to the engine, because sending them back to the agent would loop forever.
@@ -21,11 +21,17 @@ import {
 import type { UpstreamName } from "../api/request/proxy-routes.ts";
 import { connectTo, isAlive, peerPidOf } from "../host/socket-peer.ts";
 
-/** How long requests wait for a new agent, counted from the exit of the previous one. */
+/** How long requests wait for the agent to restart, counted from the moment it exited. */
 export type Waits = {
-  /** For cluster-only requests. A restart takes seconds, longer with a leadership transfer or on a busy host. */
+  /**
+   * The wait for requests that only the agent can serve. A restart takes seconds, or longer with a leadership transfer
+   * or on a busy host.
+   */
   clusterMs: number;
-  /** For requests that the engine can also serve. Shorter, since the agent may have been stopped on purpose. */
+  /**
+   * The wait for requests that the engine can also serve. It is shorter, because the agent may have been stopped on
+   * purpose.
+   */
   mergedMs: number;
 };
 const WAITS: Waits = { clusterMs: 30_000, mergedMs: 10_000 };
@@ -39,11 +45,17 @@ const REFUSAL: ProxyRejection = {
 
 export type FallbackProxy = {
   choose(request: RequestHead, client: net.Socket): Promise<UpstreamName | ProxyRejection>;
-  /** Checks whether the agent has stopped or returned, for periods without requests. */
+  /**
+   * Checks whether the agent is running. Call this periodically, so that a stop or restart is noticed even without
+   * requests.
+   */
   look(): Promise<void>;
 };
 
-/** The upstream "inner" is the agent. `isHere` reports whether the local engine has a request's container. */
+/**
+ * Creates the router, which chooses the upstream "inner" (the agent) or "engine" for each request. `isHere` reports
+ * whether the container named in a request exists in the local engine.
+ */
 export function createFallbackProxy(
   agentSocket: string,
   waits: Waits = WAITS,
@@ -51,7 +63,10 @@ export function createFallbackProxy(
 ): FallbackProxy {
   let agent: { pid: number; inode: number } | undefined;
   let awaySinceMs: number | undefined = performance.now();
-  /** Clients that stream the engine's events while the agent is down. They are disconnected when it returns. */
+  /**
+   * Clients whose /events request went to the engine because the agent was down. They are disconnected when the agent
+   * returns, so that they reconnect and also receive cluster events.
+   */
   const makeshift = new Set<net.Socket>();
 
   const find = async (): Promise<{ pid: number } | undefined> => {
@@ -61,7 +76,8 @@ export function createFallbackProxy(
     const connection = inode === undefined ? undefined : await connectTo(agentSocket);
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
-    // A successful connection is not enough: the holder or this process may keep a dead agent's listener open.
+    // Check that the process that created the listener is still alive. A successful connection is not enough, because
+    // this process or its supervisor (holder.ts) may keep a dead agent's listening socket open.
     if (inode !== undefined && pid !== undefined && pid !== process.pid && isAlive(pid)) {
       agent = { pid, inode };
       awaySinceMs = undefined;

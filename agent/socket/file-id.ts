@@ -1,4 +1,7 @@
-/** Identifies socket files by inode rather than by path, because a container's bind mount stays with the inode. */
+/**
+ * Identifies socket files by inode instead of by path, because a container's bind mount keeps pointing to the same
+ * inode when the path is replaced.
+ */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import {
   linkSync,
@@ -13,7 +16,7 @@ import {
 /** Device and inode of a file. */
 export type FileId = string;
 
-/** Returns undefined if the path does not exist. */
+/** Returns the device and inode of the file at `path`, or undefined if it does not exist. */
 export function fileIdOf(path: string): FileId | undefined {
   const found = statSync(path, { throwIfNoEntry: false });
   return found && `${found.dev}:${found.ino}`;
@@ -26,7 +29,7 @@ export function linkReplacing(path: string, to: string): void {
   renameSync(fresh, to);
 }
 
-/** Relative paths begin at the working directory. Source: renameat2(2). */
+/** Tells renameat2(2) to resolve relative paths against the working directory. */
 const AT_FDCWD = -100;
 const RENAME_EXCHANGE = 2;
 
@@ -77,7 +80,7 @@ function namespaceOf(pid: string): string | undefined {
   }
 }
 
-/** Returns the mount points in a process whose source path contains ".sock". Source: proc(5), mountinfo. */
+/** Returns the mount points of a process whose mounted source path contains ".sock". Source: proc(5), mountinfo. */
 function socketMounts(pid: string): string[] {
   let text: string;
   try {

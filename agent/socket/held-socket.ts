@@ -1,15 +1,21 @@
-/** Makes the agent's socket survive the agent: adds a second hard link and starts the holder process. */
+/**
+ * Keeps the agent's socket usable for containers after the agent exits. It adds a second hard link to the socket, and
+ * starts a shell process that holds the socket open (holder.ts).
+ */
 import type { Logger } from "../host/logger.ts";
 import { sharedSocketOf } from "../reconciler/api-socket.ts";
 import { fileIdOf, linkReplacing } from "./file-id.ts";
 import { type Holder, startHolder } from "./holder.ts";
 
-/** Delay before the holder is restarted, so that a holder that cannot start does not cause a busy loop. */
+/**
+ * The delay before restarting the shell process that holds the socket open, so that repeated failures do not cause a
+ * busy loop.
+ */
 const RESTART_MS = 5_000;
 
 /**
- * Keeps the socket at `path`, whose listener is `fd`, working for as long as a container has it mounted. Call `release`
- * when this process stops serving it.
+ * Keeps the socket at `path` working for as long as a container has it mounted, even after the agent exits. `fd` is the
+ * listening socket. Call `release` when this process stops serving the socket.
  */
 export function outliveAgent(
   { path, fd, engine }: { path: string; fd: number; engine: string },

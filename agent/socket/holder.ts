@@ -1,7 +1,7 @@
 /**
- * The holder is a shell process that keeps a listening socket open after the agent exits. It waits for that exit and
- * then runs the keeper (keeper.ts) until no container needs the socket. It also holds the shoal binary open, so that
- * the keeper survives a failed upgrade or an uninstall.
+ * The "holder" is a shell process that keeps a listening socket open after the agent exits. Once the agent has exited,
+ * it runs the socket proxy (keeper.ts), and restarts it after a crash, until no container needs the socket. It also
+ * keeps the shoal binary open, so that the proxy can still start after a failed upgrade or an uninstall.
  *
  * A shell is used because every host has one and it needs only 0.3 MB.
  */
@@ -9,14 +9,20 @@ import { closeSync, existsSync, openSync } from "node:fs";
 import { ownCommand } from "../host/own-command.ts";
 import type { FileId } from "./file-id.ts";
 
-/** The listening socket's file descriptor, in holder and keeper. */
+/**
+ * The file descriptor number at which the shell process and the socket proxy (keeper.ts) inherit the listening socket.
+ */
 export const LISTENER_FD = 3;
 const PROGRAM_FD = 4;
-/** With more processes, the command line would be too long, so the keeper checks the mounts itself. */
+/**
+ * With more processes than this, the script's `cat /proc/…/mountinfo` command line would be too long. The script then
+ * skips that check, and the socket proxy looks for mounts instead.
+ */
 const PROCESSES_MAX = 20_000;
 
-// Standard input closes when the agent exits. For the host's docker.sock, $1, $2 and $3 are its path, the keeper's
-// socket and the engine's socket. The remaining arguments are the keeper's command.
+// This script waits until standard input closes, which happens when the agent exits, and then runs the socket proxy. If
+// the proxy serves the host's docker.sock, $1 is that path, $2 is the proxy's socket and $3 is the engine's renamed
+// socket; otherwise they are empty. The remaining arguments are the proxy's command.
 const HOLD = `
 read -r _
 taken=$1 marker=$2 saved=$3
@@ -35,27 +41,33 @@ done
 export type HostNames = { taken: string; marker: string; saved: string };
 
 export type Holder = {
-  /** Lets the keeper start, because this process has stopped serving the socket. */
+  /** Signals that this process has stopped serving the socket, so that the socket proxy can start. */
   release(): void;
-  /** Resolves when the holder exits. Rejects if it could not be restarted. */
+  /**
+   * Resolves with the exit code when the shell process exits. Rejects if the process failed and could not be restarted.
+   */
   ended: Promise<number>;
 };
 
 export type HolderOptions = {
-  /** The listening socket. This process can keep using it. */
+  /** The file descriptor of the listening socket. The calling process can keep using it. */
   listenerFd: number;
-  /** The socket's file (file-id.ts). */
+  /** The device and inode of the socket file. */
   file: FileId;
-  /** Arguments for the keeper, in addition to `--file`. */
+  /** Arguments for `shoal keep-socket`, in addition to `--file`. */
   args: readonly string[];
-  /** Set for the host's docker.sock, whose keeper starts immediately. */
+  /**
+   * The socket paths, if the proxy is to serve the host's docker.sock. The proxy then starts immediately, without
+   * waiting for the agent to exit.
+   */
   host?: HostNames;
 };
 
 export function startHolder({ listenerFd, file, args, host }: HolderOptions): Holder {
   const [program = process.execPath, ...own] = ownCommand("keep-socket", "--file", file, ...args);
   const programFd = openSync(program, "r");
-  // Share the agent's log, but do not hold on to the terminal of an interactive command after it exits.
+  // The child inherits this process's log output, except under an interactive `shoal host-socket`, where it would keep
+  // the terminal open after the command exits.
   const log = host && process.env["JOURNAL_STREAM"] === undefined ? "ignore" : "inherit";
   const names = [host?.taken ?? "", host?.marker ?? "", host?.saved ?? ""];
   const spawn = (within: readonly string[]) => {
@@ -63,7 +75,7 @@ export function startHolder({ listenerFd, file, args, host }: HolderOptions): Ho
     const child = Bun.spawn([...command, `/proc/self/fd/${PROGRAM_FD}`, ...own], {
       stdio: [host ? "ignore" : "pipe", log, log, listenerFd, programFd],
       env: { ...process.env, HOLD },
-      // Keep signals to the agent's process group, such as Ctrl-C, away from the holder.
+      // Use a separate process group, so that signals to the agent's group, such as Ctrl-C, do not reach the child.
       detached: true,
     });
     child.unref();
@@ -94,8 +106,8 @@ export function startHolder({ listenerFd, file, args, host }: HolderOptions): Ho
 }
 
 /**
- * Returns a prefix that runs the holder in its own systemd scope. Inside the agent's unit, systemd would warn about it
- * at each restart and kill it with the unit.
+ * Returns a command prefix that runs a process in its own systemd scope, or an empty list without systemd. If the
+ * process stayed in the agent's unit, systemd would warn about it at each restart and kill it with the unit.
  */
 function ownScope(file: FileId): string[] {
   if (!existsSync("/run/systemd/system") || Bun.which("systemd-run") === null) return [];

@@ -1,13 +1,14 @@
 /**
- * Serves the cluster API at the host's `docker.sock`. The engine's socket is renamed and the keeper's socket takes its
- * path. Both are in `/run`, so after a reboot, or if shoal is missing, the path belongs to the engine again.
+ * Serves the cluster API at the host's `docker.sock`. The engine's socket is renamed, and the socket of shoal's proxy
+ * (keeper.ts) takes its path. Both are in `/run`, so after a reboot, or if shoal is missing, the path belongs to the
+ * engine again.
  *
- * /run/docker.sock          the keeper's socket; the engine's while no keeper can run
- * /run/docker-engine.sock   the engine's socket
- * /run/shoal/host.sock      the keeper's socket; removing it restores the original paths
+ * /run/docker.sock          the proxy's socket, or the engine's while the proxy cannot run
+ * /run/docker-engine.sock   the engine's renamed socket
+ * /run/shoal/host.sock      a hard link to the proxy's socket; removing this marker restores the original paths
  *
  * 1. Only an existing engine socket is replaced. While dockerd restarts, the path stays free so that it can bind.
- * 2. A keeper's socket is never mistaken for the engine's, or the keeper would proxy to itself.
+ * 2. A proxy's socket is never mistaken for the engine's, or the proxy would forward requests to itself.
  * 3. The engine's socket always has a path: the paths are swapped atomically, and the result is checked afterwards.
  */
 import { chmodSync, chownSync, linkSync, lstatSync, renameSync, rmSync, watch } from "node:fs";
@@ -19,17 +20,26 @@ import { connectTo } from "../host/socket-peer.ts";
 
 /** Polling interval for the socket, in case a directory watch event is lost. */
 const POLL_PERIOD_MS = 2_000;
-/** Wait before replacing a new socket: dockerd and systemd bind it first, then set its owner and mode by path. */
+/**
+ * How long to wait before replacing a newly created engine socket, because dockerd and systemd set its owner and mode
+ * by path after binding it.
+ */
 const SETTLE_MS = 100;
 
 export type HostSocket = {
   /** Returns the current path of the engine's socket. */
   engineSocket(): string;
-  /** True until the marker is removed or another keeper takes over. */
+  /**
+   * Returns true while this proxy should serve docker.sock: until /run/shoal/host.sock is removed, or another proxy
+   * process takes over.
+   */
   isWanted(): boolean;
 };
 
-/** `socketDir` is the directory of the agent's socket. */
+/**
+ * Returns the paths used to take over the Docker socket at `taken`: a marker link to the proxy's socket in the agent's
+ * `socketDir`, and the path to which the engine's socket is moved.
+ */
 export function hostNames(taken: string, socketDir: string): HostNames {
   return {
     taken,
@@ -38,7 +48,10 @@ export function hostNames(taken: string, socketDir: string): HostNames {
   };
 }
 
-/** Swaps the sockets, and again whenever the engine recreates its socket. Restores them when the marker is removed. */
+/**
+ * Puts the proxy's socket in place of the engine's socket at `taken`, and does so again whenever the engine recreates
+ * its socket. Restores the engine's socket when the marker file (/run/shoal/host.sock) is removed.
+ */
 export function keepHostSocket(
   taken: string,
   { file, before, agent }: { file: string; before?: string; agent: string },
@@ -53,7 +66,8 @@ export function keepHostSocket(
     const marked = fileIdOf(names.marker);
     if (marked !== file) {
       isWanted = false;
-      // If another keeper has taken over, that keeper now manages the paths.
+      // Restore the engine's socket only if the marker file was removed. If it was replaced, another proxy process now
+      // manages the paths.
       if (marked === undefined) giveBack(names, file);
       log.info({ path: taken }, "Stopped serving the host's Docker socket");
       return;
@@ -72,7 +86,8 @@ export function keepHostSocket(
     const own = `${taken}.${process.pid}`;
     linkSync(names.marker, own);
     const isDone = swapFiles(own, taken);
-    // The swapped-out file is the engine's socket, unless it belongs to this or the previous keeper.
+    // `own` now names the file that was at docker.sock. Delete it if it is the socket of this proxy or its predecessor.
+    // Otherwise it is the engine's socket, which must be kept.
     if ([file, before].includes(fileIdOf(own))) rmSync(own);
     else renameSync(own, names.saved);
     if (isDone)
@@ -85,7 +100,7 @@ export function keepHostSocket(
     try {
       look();
     } catch (error) {
-      // A path changed between two steps. The next check starts from the new state.
+      // Another process changed one of the socket paths during the swap. The next check tries again.
       log.warn(
         { path: taken, err: String(error) },
         "Failed to take over the host's Docker socket; retrying",
@@ -96,13 +111,13 @@ export function keepHostSocket(
   setInterval(guarded, POLL_PERIOD_MS);
   for (const folder of new Set([dirname(taken), dirname(names.marker)])) watch(folder, guarded);
   return {
-    // Use the saved path, because the original path leads to this keeper or its successor.
+    // Use the engine's renamed socket, because the original path leads to this proxy or its successor.
     engineSocket: () => (isWanted || fileIdOf(names.saved) !== undefined ? names.saved : taken),
     isWanted: () => isWanted,
   };
 }
 
-/** Moves the engine's socket back to its original path, and applies any owner and mode set on that path since. */
+/** Moves the engine's socket back to its original path, and gives it the owner and mode that the path has now. */
 function giveBack({ taken, saved }: HostNames, file: string): void {
   const own = lstatSync(taken, { throwIfNoEntry: false });
   if (!own || fileIdOf(taken) !== file || fileIdOf(saved) === undefined) return;
@@ -113,7 +128,10 @@ function giveBack({ taken, saved }: HostNames, file: string): void {
   else swapFiles(saved, taken);
 }
 
-/** Restores the engine's socket if the keeper and the holder were both killed. Returns true if it did so. */
+/**
+ * Restores the engine's socket if the proxy on docker.sock and its supervising shell were both killed. Returns true if
+ * a repair was needed.
+ */
 export async function repairHostSocket(names: HostNames): Promise<boolean> {
   const file = fileIdOf(names.taken);
   if (file === undefined || fileIdOf(names.saved) === undefined) return false;

@@ -1,7 +1,7 @@
 /**
- * `shoal keep-socket` (the keeper): serves a socket that outlives the agent and forwards its clients to the current
- * agent (fallback-proxy.ts). The holder (holder.ts) starts it and restarts it after a crash. Both exit once the socket
- * is no longer in use.
+ * `shoal keep-socket`: a proxy process that serves a Docker API socket even while the agent is down, and forwards
+ * requests to the agent or the engine (fallback-proxy.ts). A shell process (holder.ts) starts the proxy and restarts it
+ * after a crash. Both exit once the socket is no longer in use.
  */
 import { writeFileSync } from "node:fs";
 import { createApiProxy } from "../api/proxy/listener.ts";
@@ -17,30 +17,31 @@ const POLL_PERIOD_MS = 5_000;
 const NEED_PERIOD_MS = 30_000;
 
 export type KeeperFlags = {
-  /** The socket's file (file-id.ts). */
+  /** The device and inode of the socket file to serve. */
   file: string;
   /** Path of the agent's socket. */
   agent: string;
-  /** Path of the engine's socket. For the host's docker.sock, host-socket.ts provides it instead. */
+  /** Path of the engine's socket. Absent if `host` is set, because host-socket.ts then tracks that path. */
   engine?: string;
-  /** Path of the host's docker.sock, if this keeper serves it. */
+  /** Path of the host's docker.sock, if this proxy serves it. */
   host?: string;
-  /** With `host`: the file ID of the previous keeper's socket. */
+  /** If `host` is set: the device and inode of the socket of the proxy that this process replaces. */
   before?: string;
 };
 
 export async function keepSocket(flags: KeeperFlags): Promise<void> {
   const log = createLogger("info").child({ component: "socket" });
-  // The process was started through /proc/self/fd/N, so its name would be a number.
+  // Set the process name. The binary was started through /proc/self/fd/N, so the name would otherwise be a number.
   writeFileSync("/proc/self/comm", "shoal-socket");
-  // Remove the path, or the next agent would assume that another agent is still running.
+  // Unlink the exited agent's socket path. Otherwise the next agent would find it listening, and assume that another
+  // agent is running.
   removeName(flags.agent, flags.file);
   const host: HostSocket | undefined =
     flags.host === undefined ? undefined : keepHostSocket(flags.host, flags, log);
   if (!host && !isMounted(flags.file)) process.exit(0);
 
   const engineSocket = () => host?.engineSocket() ?? flags.engine ?? "";
-  // If the engine is down, route the call to it anyway, so that the client sees the connection error.
+  // If the engine is down, treat the container as local, so that the client sees the engine's connection error.
   const isInEngine = async (call: ContainerCall) =>
     !(await isUnknownToEngine(engineSocket(), call));
   const standIn = createFallbackProxy(flags.agent, undefined, isInEngine);

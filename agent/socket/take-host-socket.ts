@@ -1,4 +1,6 @@
-/** Switches the host's docker.sock to the cluster API or back to the engine, and supervises its keeper. */
+/**
+ * Switches the host's docker.sock to shoal's cluster API proxy or back to the engine, and supervises the proxy process.
+ */
 import { mkdirSync, renameSync, rmSync } from "node:fs";
 import net from "node:net";
 import { dirname } from "node:path";
@@ -14,7 +16,10 @@ const READY_TIMEOUT_MS = 10_000;
 const READY_PERIOD_MS = 50;
 const GUARD_PERIOD_MS = 5_000;
 
-/** @throws {ClusterError} unavailable on failure, in which case the engine keeps its socket. */
+/**
+ * Starts a proxy that serves the cluster API at the Docker socket path `taken`.
+ * @throws {ClusterError} `unavailable` on failure, in which case the engine keeps its socket.
+ */
 export async function takeHostSocket(taken: string, agent: string): Promise<void> {
   const names = hostNames(taken, dirname(agent));
   const { marker } = names;
@@ -37,14 +42,15 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   renameSync(fresh, marker);
   const args = ["--agent", agent, "--host", taken, ...(before ? ["--before", before] : [])];
   startHolder({ listenerFd: fd, file, args, host: names });
-  // The holder has inherited the listener, so this process can close its copy.
+  // The child process has inherited the listening socket, so this process can close its copy.
   server.close();
   const isReady = async () => {
     const connection = await connectTo(marker);
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
     if (pid === undefined || pid === process.pid) return false;
-    // If the engine is not running, there is no socket to replace yet and the keeper waits for it.
+    // A missing docker.sock also counts as ready: the engine is not running, and the proxy replaces its socket once it
+    // appears.
     return [file, undefined].includes(fileIdOf(taken));
   };
   if (await until(isReady)) return;
@@ -55,7 +61,7 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
   );
 }
 
-/** Asks the keeper to restore the engine's socket, or restores it directly if no keeper is running. */
+/** Asks the proxy process to restore the engine's socket, or restores it directly if the proxy is not running. */
 export async function giveHostSocketBack(taken: string, agent: string): Promise<void> {
   const names = hostNames(taken, dirname(agent));
   const file = fileIdOf(names.marker);
@@ -69,8 +75,9 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
 }
 
 /**
- * Runs for the agent's lifetime. If the keeper and the holder were both killed, restores the engine's socket and starts
- * a new keeper. When the feature is unused, each check is only a file lookup.
+ * Periodically checks the proxy on the host's docker.sock, for as long as the agent runs. If the proxy and its
+ * supervising shell were both killed, restores the engine's socket and starts a new proxy. If `shoal host-socket` is
+ * not in use, each check costs only a file lookup.
  */
 export async function guardHostSocket(taken: string, agent: string, log: Logger): Promise<never> {
   const names = hostNames(taken, dirname(agent));

@@ -1,12 +1,17 @@
 /** The API roles. This file has no imports, because the web console also loads it. */
 
-/** The stored role values, from least to most privileged. Each role includes the permissions of the roles before it. */
+/**
+ * The internal names of the roles viewer, operator, deployer and admin. Each role includes the permissions of the roles
+ * before it.
+ */
 export const ACCESSES = ["look", "run", "steer", "all"] as const;
 export type Access = (typeof ACCESSES)[number];
 
 const ROLE_NAMES = { look: "viewer", run: "operator", steer: "deployer", all: "admin" } as const;
 
-/** Returns the name of a role as users see it. Certificates and the API keep the values of {@link ACCESSES}. */
+/**
+ * Returns the user-facing name of a role. Certificates and API responses use the internal names in {@link ACCESSES}.
+ */
 export function roleName(access: Access): string {
   return ROLE_NAMES[access];
 }
@@ -37,7 +42,8 @@ export function isLimited({ access, stacks }: Caller): boolean {
 }
 
 /**
- * Returns true if an object in `stack` (undefined for no stack) is within a caller's stack limit, or there is no limit.
+ * Returns true if a user who is limited to `stacks` may access an object of `stack`. `stack` is undefined for an object
+ * outside any stack, and `stacks` is undefined for a user without a limit.
  */
 export function isInStackScope(stack: string | undefined, stacks: Caller["stacks"]): boolean {
   return stacks === undefined || (stack !== undefined && stacks.includes(stack));

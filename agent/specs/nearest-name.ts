@@ -1,6 +1,9 @@
 /** Suggests a name for "did you mean" messages. */
 
-/** Returns the closest known name, if its edit distance is at most 2 or a third of that name's length. */
+/**
+ * Returns the known name that is closest to `name`, or undefined if the edit distance exceeds both 2 and a third of the
+ * known name's length.
+ */
 export function nearestName(name: string, known: readonly string[]): string | undefined {
   let best: { name: string; distance: number } | undefined;
   for (const one of known) {

@@ -20,7 +20,7 @@ export type OverviewNode = {
   availability: "active" | "pause" | "drain";
   addr: string;
   engine: string;
-  /** Present while the node is connected and its Docker Engine is down. */
+  /** True if the node is connected but its Docker Engine is down. Otherwise absent. */
   isEngineDown?: true;
   cpus: number;
   memoryBytes: number;
@@ -42,7 +42,7 @@ export type OverviewService = {
   update?: OverviewUpdate;
   /** The volumes whose data exists only on the node that runs the task. Absent if there are none. */
   localVolumes?: string[];
-  /** Set if the service's slots are pinned to their nodes. */
+  /** True if the service is stateful, which means that each replica is pinned to its node. Otherwise absent. */
   isStateful?: true;
   /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
@@ -57,15 +57,18 @@ export type OverviewUpdate = {
   startedAtMs: number;
   updated: number;
   total: number;
-  /** The batches started so far, newest first. Absent once the update has finished, and on older managers. */
+  /**
+   * The batches of tasks that the rolling update has started so far, newest first. Absent once the update has finished,
+   * or if the manager runs an older version.
+   */
   batches?: OverviewBatch[];
 };
 
-/** The slots that an update started to replace at the same time. */
+/** A group of task slots that a rolling update started to replace at the same time. */
 export type OverviewBatch = {
   atMs: number;
   count: number;
-  /** Truncated for a large batch. Tasks that are not running come first. */
+  /** The tasks of the batch, with those that are not running first. The list is truncated for a large batch. */
   tasks: OverviewBatchTask[];
 };
 

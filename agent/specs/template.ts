@@ -23,11 +23,11 @@ import { type Struct, TemplateError } from "../go-template/value.ts";
 /** The data and functions available to a template. */
 export type TemplateContext = {
   fields: Struct;
-  /** The step limit shared by all templates of the task. */
+  /** The limit on execution steps, shared by all templates of the task. */
   budget: Budget;
   /** Functions in addition to `join` and Go's built-ins. They receive evaluated arguments. */
   functions?: CustomFunctions;
-  /** Names the template's location in error messages, such as `variable A`. */
+  /** Where the template comes from, such as `variable FOO`, for use in error messages. */
   of?: string;
   /** Names the secret or config whose payload is being expanded. When set, errors quote no template text. */
   payloadOf?: string;

@@ -9,8 +9,8 @@ export type FieldChange = { path: string; from?: unknown; to?: unknown };
 const CHANGES_MAX = 100;
 
 /**
- * Returns the changed fields in the order of `to`. Absent, null, empty and zero values are equal, as in Go clients.
- * Lists are compared as sets, with one change for each added or removed item.
+ * Returns the changed fields, in the order in which they appear in `to`. Absent, null, empty and zero values count as
+ * equal, as in Go clients. Lists are compared as sets, with one change for each added or removed item.
  */
 export function diffFields(from: unknown, to: unknown): FieldChange[] {
   const changes: FieldChange[] = [];
@@ -64,7 +64,7 @@ function compareLists(
   if (isReordered) changes.push(fieldChange(path, from, to));
 }
 
-/** Builds `from` and `to`, omitting only undefined values. Unlike fieldChange(), it keeps empty strings. */
+/** Returns `{ from, to }` without undefined values. Unlike fieldChange(), this keeps empty strings. */
 function definedValues(from: unknown, to: unknown): Omit<FieldChange, "path"> {
   return { ...(from === undefined ? {} : { from }), ...(to === undefined ? {} : { to }) };
 }

@@ -1,10 +1,10 @@
 /**
- * Computes the changes that deploying a stack would make, and the Raft proposal that makes them.
+ * Computes a deployment plan: the changes that deploying a stack would make, and the Raft proposal that makes them.
  *
  * 1. The deployment is atomic: one proposal contains every service, network, secret and config, and the revision.
  * 2. Each action is first applied to a copy of the state (scratch.ts), so that errors are reported while planning.
  * 3. An existing object that has the same name but lacks the stack's label is never modified.
- * 4. The plan's token is a digest of its inputs. A deployment that passes the token applies that plan or fails.
+ * 4. The plan's token is a digest of its inputs. A deployment with that token applies exactly this plan or fails.
  * 5. Unused networks, secrets and configs are removed later, by core/orchestrator/stack-reaper.ts.
  */
 import { ClusterError } from "../../core/errors.ts";
@@ -79,7 +79,7 @@ export type StackWish = {
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
   /** For a rollback, the number of the revision that is restored. */
   repeats?: number;
-  /** Whether to remove the stack's services that are not in the model. */
+  /** True if the stack's existing services that are no longer in the Compose files should be removed. */
   prune: boolean;
   /** Images pinned to a digest, by service name. Other services use the image as written in the file. */
   images: ReadonlyMap<string, string>;
@@ -101,7 +101,7 @@ export type StackChange = {
 
 export type StackPlan = {
   changes: StackChange[];
-  /** False if the cluster already matches the stack, so there is nothing to propose. */
+  /** True if the deployment changes anything; false if the cluster already matches the stack. */
   isChange: boolean;
   /** The number of the new revision, or of the current revision if none is created. */
   revision: number;
@@ -118,10 +118,16 @@ type Draft = {
   tools: PlanTools;
   actions: StoreAction[];
   changes: StackChange[];
-  /** The original state, by name, of the services that release published ports to other services in this plan. */
+  /**
+   * The services that give up a published port to another service in this deployment, by name, as they were before the
+   * deployment.
+   */
   released: Map<string, Service>;
   warnings: string[];
-  /** The versions of the objects that the plan is based on. They are part of the token. */
+  /**
+   * The versions of the existing objects that were read while planning. They are hashed into the plan's token, so that
+   * the token becomes invalid if one of them changes.
+   */
   basis: (string | number)[];
 };
 
@@ -227,8 +233,9 @@ function checkStackSize(name: string, revisions: readonly StackRevision[]): void
 }
 
 /**
- * Hashes the requested state, the versions that the plan is based on, and the affected objects. New object IDs and
- * effect descriptions are excluded, because they differ between otherwise identical plans.
+ * Computes the token that identifies a deployment plan. It hashes the requested stack, the versions of the existing
+ * objects, and the list of changes. New object IDs and effect descriptions are excluded, because they differ between
+ * otherwise identical plans.
  */
 function tokenOf({ stack, basis, changes, wish }: Draft): string {
   const { model, data, images, prune, repeats = 0 } = wish;
@@ -260,8 +267,9 @@ function propose(draft: Draft, action: StoreAction): void {
 }
 
 /**
- * Drops the version check from the second update of a service that released ports. The first update already checks the
- * version, and the resulting version is not known until the proposal is applied.
+ * A service that gives up a published port is updated twice in one Raft proposal. This function drops the version check
+ * from the second update: the first update already checks the version, and the version between the two is not known in
+ * advance.
  */
 function withoutKnownVersion(draft: Draft, action: StoreAction): StoreAction {
   if (action.type !== "update" || action.table !== "service") return action;
@@ -295,7 +303,10 @@ function checkExternalsExist(view: ClusterView, externals: StackModel["externals
 
 // ---- services ---------------------------------------------------------------------------------
 
-/** Removes pruned services. This runs first, so that other services can take their ports. */
+/**
+ * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can
+ * take their ports.
+ */
 function planRemovals(draft: Draft): void {
   if (!draft.wish.prune) return;
   const wanted = new Set(draft.wish.model.services.map(({ Name }) => Name));
@@ -308,8 +319,8 @@ function planRemovals(draft: Draft): void {
 }
 
 /**
- * Releases the published ports that move to another service of the stack. Any remaining conflict is reported when the
- * new owner is planned.
+ * Removes from each service the published ports that move to another service of the stack. Any remaining port conflict
+ * is reported later, when the service that takes the port is validated.
  */
 function planReleases(draft: Draft): void {
   const { services } = draft.wish.model;
@@ -320,7 +331,7 @@ function planReleases(draft: Draft): void {
     const set = withoutMovedPorts(service, wish, takers);
     if (!set) continue;
     const { id, version: ifVersion } = service;
-    // A later action in the same proposal sets the new spec.
+    // This update only removes the ports. A later action in the same Raft proposal sets the service's new spec.
     propose(draft, { type: "update", table: "service", id, ifVersion, set, isSameSpec: true });
     draft.released.set(wish.Name, service);
     warnOfRollback(draft, wish);
@@ -369,7 +380,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
     return;
   }
   warn();
-  // `current` lacks the released ports, so a rollback does not reclaim ports that other services now use.
+  // Base the update on `current`, which lacks the ports that moved to other services, so that a rollback does not
+  // reclaim them.
   propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
   addChange(draft, {
     ...change,
@@ -380,7 +392,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
 }
 
 /**
- * Handles a service whose spec is unchanged. Clearing the status retries a paused update, or acknowledges a rollback.
+ * Handles a service whose spec is unchanged. If its last update was paused or rolled back, the update status is
+ * cleared, which retries the paused update or acknowledges the rollback.
  */
 function keepService(draft: Draft, { id, spec, version, updateStatus }: Service): void {
   const change = { kind: "service", name: spec.Name } as const;
@@ -477,7 +490,7 @@ function starts(spec: ServiceSpec): string {
 function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string {
   if (isScheduled(spec)) return "applies from the next scheduled run";
   if (isJob(spec)) return "the job runs again";
-  // No task has version -1, so isTaskDirty() compares the spec of every task.
+  // Use a spec version that no task has, so that isTaskDirty() compares each task's spec instead of its version.
   const after = { ...before, spec, specVersion: -1 };
   const wanted = view.tasksByService(before.id).filter(shouldRun);
   const count = wanted.filter((task) => isTaskDirty(view, after, task)).length;
@@ -657,7 +670,10 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   addChange(draft, { ...change, action: "create" });
 }
 
-/** Rejects changed data. This can only happen with an explicit `name`, because generated names include a digest. */
+/**
+ * Rejects a change to the data of an existing secret or config. This can happen only if the file sets `name`, because
+ * generated names include a digest of the data.
+ */
 function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): void {
   const before = Buffer.from(openSecret(vault, id, spec).Data ?? "", "base64");
   if (before.equals(Buffer.from(data, "base64"))) return;
@@ -676,7 +692,10 @@ function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): 
   );
 }
 
-/** Lists the networks that the stack no longer declares. The stack reaper removes them once they are unused. */
+/**
+ * Lists the networks that the stack no longer declares. core/orchestrator/stack-reaper.ts removes them once no task
+ * uses them.
+ */
 function listUnusedNetworks(draft: Draft, before: StackModel | undefined): void {
   const wanted = new Set(draft.wish.model.networks.map(({ Name }) => Name));
   for (const { Name } of before?.networks ?? []) {

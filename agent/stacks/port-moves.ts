@@ -1,6 +1,6 @@
 /**
- * Moves published ports between the services of a stack, including swaps and cycles. One proposal first releases the
- * ports and then assigns them, so two services never hold the same port.
+ * Moves published ports between the services of a stack, including swaps and cycles. A single Raft proposal first
+ * releases the ports and then assigns them, so two services never hold the same port.
  */
 import type { PortConfig, Service, ServiceSpec } from "../../core/objects/service.ts";
 

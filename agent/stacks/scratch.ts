@@ -7,7 +7,7 @@ import { createMemoryRows, type Row } from "../../core/store/memory-rows.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 
 export type Scratch = {
-  /** The state after the actions applied so far. Tasks come from the original view. */
+  /** The state after the actions applied so far. Tasks are not copied, and are read from the real state. */
   view: ClusterView;
   /**
    * Applies an action to the copy.

@@ -125,8 +125,8 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
 }
 
 /**
- * Appends the error of the most recently failed task, of any spec version, as the likely cause of the failed update.
- * The message of a completed rollback no longer includes that error.
+ * Appends the error of the most recently failed task, from any version of the service's spec, as the likely cause of a
+ * failed update. This is needed because the status message of a completed rollback does not include that error.
  */
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
   const dead = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
@@ -134,7 +134,10 @@ function withLastTaskError(message: string | undefined, tasks: readonly Task[]):
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
 }
 
-/** Returns the error of the latest desired task or, if there is none, of the latest failed task. */
+/**
+ * Returns the error of the newest task that should be running or, if no such task has an error, of the newest failed
+ * task. Only tasks with the current spec count.
+ */
 function newestError(view: ClusterView, service: Service): string | undefined {
   const tasks = view
     .tasksByService(service.id)

@@ -11,7 +11,8 @@ const MARKS = [
 ] as const;
 
 /**
- * Decodes a file without its byte order mark and converts CR-only line endings to LF. Returns `undefined` if invalid.
+ * Decodes a text file, strips its byte order mark and converts CR-only line endings to LF. Returns `undefined` if the
+ * encoding is invalid.
  */
 export function decodeText(bytes: Uint8Array): string | undefined {
   const text = decodeCharacters(bytes);

@@ -1,22 +1,35 @@
-/** Ends a node's streams to a manager that has been demoted or removed. No other event on the node would end them. */
+/**
+ * Closes a node's open streams (exec, attach, logs) to a manager that has been demoted or removed. Nothing else on the
+ * node would close them.
+ */
 import type { Socket } from "node:net";
 import type { NodeId } from "../../core/ids.ts";
 
 const CHECK_MS = 1_000;
-/** The list has several sources, which can briefly disagree during a membership change. */
+/**
+ * A stream is closed once its manager has been missing from the manager list for this many checks. The list comes from
+ * several sources, which can briefly disagree during a membership change.
+ */
 const ABSENT_CHECKS_MAX = 10;
 
 export type ManagerWatch = {
-  /** Returns the last known managers, also without a session, or undefined once the node has left the cluster. */
+  /**
+   * Returns the IDs of the last known managers, even while this node is disconnected. Returns undefined once the node
+   * has left the cluster.
+   */
   managerIds(): NodeId[] | undefined;
   checkMs?: number;
   absentChecksMax?: number;
 };
 
-/** Closes the socket when the node leaves the cluster, or when the manager drops out of the list and stays out. */
+/**
+ * Closes the socket when this node leaves the cluster, or when the manager is removed from the manager list and stays
+ * absent.
+ */
 export function watchManager(socket: Socket, managerId: NodeId, watch: ManagerWatch): void {
   const { checkMs = CHECK_MS, absentChecksMax = ABSENT_CHECKS_MAX } = watch;
-  // A newly promoted manager can open a stream before this node's list includes it.
+  // Count absences only after the manager has been listed once, because a newly promoted manager can open a stream
+  // before this node's list includes it.
   let wasListed = watch.managerIds()?.includes(managerId) === true;
   let absentCount = 0;
   const timer = setInterval(() => {

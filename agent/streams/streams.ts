@@ -1,6 +1,7 @@
 /**
- * Byte streams from a manager to any node. Workers do not listen and may be behind NAT, so the manager asks the
- * leader, the leader asks the node over its session, and the node dials the manager (net/stream/DESIGN.md).
+ * Opens byte streams from a manager to any node. Workers have no listening port and may be behind NAT, so the
+ * connection is made in reverse: the manager sends a request to the leader, the leader forwards it over the node's
+ * existing connection, and the node connects to the manager (net/stream/DESIGN.md).
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -15,19 +16,22 @@ import { createStreamAcceptor, type StreamAcceptor } from "../../net/stream/acce
 import { DIAL_TIMEOUT_MS, dialStream } from "../../net/stream/dial.ts";
 import { type ManagerWatch, watchManager } from "./manager-watch.ts";
 
-/** Streams per protocol on one manager, including those that are still opening. */
+/** The maximum number of streams per protocol on one manager, including streams that are still opening. */
 const STREAMS_MAX = 1_000;
 const OPEN_TIMEOUT_MS = 10_000;
 /** How often the manager checks whether the nodes of open streams are down. */
 const DOWN_CHECK_MS = 1_000;
 
-/** The protocols that a stream can carry. `timeoutMs` includes the wait for one of the `openingMax` slots. */
+/**
+ * The protocols that a stream can carry. At most `openingMax` streams can be opening at once, and `timeoutMs` includes
+ * the time spent queued behind them.
+ */
 const PROTOCOLS = {
   /** Container and upgrade API calls (agent/api/remote). */
   http: { timeoutMs: OPEN_TIMEOUT_MS, openingMax: STREAMS_MAX },
   /**
-   * Service logs (agent/logs). One request can reach every node, and that many TLS handshakes at once would stall
-   * the manager. The timeout is short because the caller has a fallback.
+   * Service logs (agent/logs). One request can involve every node, and that many simultaneous TLS handshakes would
+   * stall the manager. The timeout is short because the caller can fall back to relaying through the leader.
    */
   logs: { timeoutMs: 3_000, openingMax: 32 },
 };
@@ -35,12 +39,18 @@ export type StreamProtocol = keyof typeof PROTOCOLS;
 export type StreamRequest = RpcMethods["stream-open"]["params"];
 
 export type Streams = {
-  /** @throws {ClusterError} unavailable, deadline, busy; failed-precondition if the node's version is too old. */
+  /**
+   * Opens a stream to a node.
+   * @throws {ClusterError} `unavailable`, `deadline` or `busy`; `failed-precondition` if the node's version is too old.
+   */
   open(nodeId: NodeId, protocol: StreamProtocol): Promise<TLSSocket>;
   accept: StreamAcceptor["accept"];
 };
 
-/** Creates a manager's end of streams. It closes the streams of a node that goes down, so that no caller hangs. */
+/**
+ * Creates the manager's side of streams to nodes. When a node goes down, its streams are closed so that no caller
+ * hangs.
+ */
 export function createStreams(deps: {
   /** This manager's ID and the address at which nodes reach it. */
   self(): { nodeId: NodeId; addr: string };
@@ -108,7 +118,7 @@ export function createStreams(deps: {
   };
 }
 
-/** Queues for a slot. `release` frees the slot or leaves the queue. */
+/** A semaphore. Each call queues for a permit, and `release` returns the permit or leaves the queue. */
 type Limiter = () => { acquired: Promise<void>; release(): void };
 
 function createLimiter(slotsMax: number): Limiter {
@@ -134,7 +144,10 @@ function createLimiter(slotsMax: number): Limiter {
   };
 }
 
-/** Sends the request. HTTP streams use `line-open`, which has no `protocol` field and which 0.2.0 understands. */
+/**
+ * Sends a request to open a stream. HTTP streams use the older RPC method `line-open`, which has no `protocol` field,
+ * so that shoal 0.2.0 understands the request.
+ */
 export function sendStreamRequest(
   peer: Pick<RpcConnection, "request">,
   { protocol, ...request }: StreamRequest,
@@ -156,8 +169,8 @@ export function streamHandlers(
 }
 
 /**
- * Forwards the request from the leader to the node, over the node's session.
- * @throws {ClusterError} unavailable without a session; failed-precondition if the node's version is too old.
+ * On the leader: forwards a stream request to the target node over that node's existing connection.
+ * @throws {ClusterError} `unavailable` if the node is not connected; `failed-precondition` if its version is too old.
  */
 export async function forwardToNode(
   sessionOf: (nodeId: NodeId) => RpcConnection | undefined,
@@ -181,12 +194,15 @@ export async function forwardToNode(
   }
 }
 
-/** Returns whether `Streams.open` failed because the node has no session with the leader. */
+/** Returns true if `Streams.open` failed because the node is not connected to the leader. */
 export function isNodeOffline(error: ClusterError): boolean {
   return error.details["hasNoSession"] === true;
 }
 
-/** Dials the requesting manager from a node, and passes the stream to the server for its protocol. */
+/**
+ * On a node: connects to the manager that requested a stream, and passes the connection to the handler for its
+ * protocol.
+ */
 export async function dialManager(
   { addr, managerId, token, protocol }: StreamRequest,
   tls: TlsIdentity,

@@ -36,7 +36,10 @@ export type ApiCertificateFlags = {
   stack?: string[];
 };
 
-/** @throws {ClusterError} invalid-argument; in-use if a certificate with that name exists. */
+/**
+ * Creates the requested certificates in `dir`.
+ * @throws {ClusterError} `invalid-argument` for invalid flags; `in-use` if a certificate with the same name exists.
+ */
 export async function makeApiCertificates(dir: string, flags: ApiCertificateFlags): Promise<void> {
   const hosts = flags.host ?? [];
   const days = Number(flags.days);
@@ -113,7 +116,7 @@ function accessOf({ role, access = "all", client }: ApiCertificateFlags): Access
   throw invalid(`a certificate with --role ${role}`, `use ${ACCESSES.map(roleName).join(", ")}`);
 }
 
-/** Validates --stack. It cannot restrict an admin, who is equivalent to root on the hosts. */
+/** Validates --stack. The flag is rejected for the admin role, because an admin is equivalent to root on the hosts. */
 function refuseStacks(stacks: readonly string[], access: Access): void {
   if (stacks.length === 0) return;
   if (access === "all") {

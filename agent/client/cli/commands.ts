@@ -1,4 +1,7 @@
-/** Defines the client commands (status, why, stack, backup and so on). Each implementation is loaded on use. */
+/**
+ * Defines the client commands (status, why, stack, backup and so on). A command's implementation is imported only when
+ * the command runs.
+ */
 import { type Command, Option } from "commander";
 import { ACCESSES, type Access, roleName } from "../../specs/access.ts";
 import { takeTrailingArgument } from "./trailing-argument.ts";

@@ -6,8 +6,9 @@ import { DEFAULT_SOCKET } from "../../host/default-paths.ts";
 import { plainText } from "../../host/plain-text.ts";
 
 /**
- * Creates the client. If the command changes a remote cluster, first prints the target on standard error.
- * @throws {ClusterError} invalid-argument, unavailable
+ * Creates the API client. If the command will change a remote cluster, first prints the cluster's address on standard
+ * error.
+ * @throws {ClusterError} `invalid-argument` if the endpoint settings are invalid; `unavailable` if it is unreachable.
  */
 export async function connect(
   flags: EndpointFlags,
@@ -18,7 +19,8 @@ export async function connect(
   if (effect === "changes" && selectedBy !== undefined) {
     process.stderr.write(plainText(`Target: ${api.name} (${selectedBy})\n`));
   }
-  // A command's own requests may take minutes, so they cannot detect a host that drops packets.
+  // Ping first, with a short timeout. The command's real requests may wait for minutes, so they would hang on a host
+  // that drops packets.
   if (target.type === "tcp") await textOf(await api.call("/_ping"));
   return api;
 }

@@ -1,4 +1,7 @@
-/** The options that select an API endpoint. The client itself is loaded on use, because the agent does not need it. */
+/**
+ * The command-line options that select an API endpoint. The API client is imported only when a command runs, because
+ * the agent process does not need it.
+ */
 import { type Command, Option } from "commander";
 import type { ApiClient } from "../api-client.ts";
 import type { EndpointFlags } from "../endpoint.ts";
@@ -11,9 +14,9 @@ const HOST = [
 ] as const;
 const CONTEXT_HELP = "Docker context (default: DOCKER_CONTEXT, else the current context)";
 
-/** Accepts `shoal -H ... COMMAND` and `shoal -c ... COMMAND`, where the Docker CLI has these options. */
+/** Accepts `-H` and `-c` before the command name (`shoal -H ... COMMAND`), as the Docker CLI does. */
 export function addGlobalEndpointOptions(program: Command): void {
-  // Subcommands have a --host and a -c of their own.
+  // Parse global options only before the command name, because some subcommands define their own --host or -c.
   program.enablePositionalOptions();
   program.option(...HOST).option("-c, --context <name>", CONTEXT_HELP);
   program.hook("preAction", (_program, command) => {
@@ -26,7 +29,10 @@ export function addGlobalEndpointOptions(program: Command): void {
   });
 }
 
-/** Keeps `shoal COMMAND --version` working, which positional options would reject. */
+/**
+ * Adds --version to every subcommand. Global options are parsed only before the command name, so `shoal COMMAND
+ * --version` would otherwise be rejected.
+ */
 export function acceptVersionEverywhere(program: Command, parent = program): void {
   for (const command of parent.commands) {
     command.addOption(new Option("-V, --version").hideHelp());
@@ -45,7 +51,7 @@ export function withEndpoint(command: Command): Command {
     );
 }
 
-/** Runs the action of a `withEndpoint` command with a client for the selected endpoint. */
+/** Creates an API client for the endpoint that the command's options select, and passes it to `run`. */
 export function runWithClient(
   command: Command,
   effect: "reads" | "changes",

@@ -19,7 +19,10 @@ const NAME = new RegExp(
   "u",
 );
 
-/** @throws {ClusterError} invalid-argument with the line number. Errors omit values, which may be passwords. */
+/**
+ * Parses the text of a `.env` file.
+ * @throws {ClusterError} `invalid-argument` with the line number. Errors omit values, which may be passwords.
+ */
 export function parseEnvFile(
   text: string,
   { path, env }: { path: string; env: Readonly<Record<string, string | undefined>> },

@@ -13,7 +13,10 @@ export type EventFlags = {
   json?: boolean;
 };
 
-/** @throws {ClusterError} unavailable; docker, with the cluster's error message. */
+/**
+ * Prints the events that match `name` and the flags.
+ * @throws {ClusterError} if the cluster is unreachable or returns an error.
+ */
 export async function printEvents(
   api: ClusterApi,
   name: string | undefined,

@@ -7,7 +7,10 @@ import { print } from "./print.ts";
 
 const CONNECTIONS_MAX = 500;
 
-/** Starts listening. @throws {ClusterError} invalid-argument; unavailable if the port is in use. */
+/**
+ * Listens on the local port and forwards each connection to the task.
+ * @throws {ClusterError} `invalid-argument` if `ports` is malformed; `unavailable` if the local port is in use.
+ */
 export async function forwardPort(api: ClusterApi, task: string, ports: string): Promise<void> {
   const [here, there] = parsePorts(ports);
   const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${there}`;

@@ -1,4 +1,7 @@
-/** `shoal net`: prints the network doctor's report, and runs DNS queries on the doctor's behalf. */
+/**
+ * `shoal net`: prints the report of the network diagnostics (`shoal net doctor`), and implements the hidden DNS query
+ * command that the diagnostics use.
+ */
 import type { NetReport } from "../../../net/rpc/methods.ts";
 import { askDns } from "../../doctor/probes.ts";
 import { renderReport } from "../../doctor/render.ts";
@@ -6,8 +9,9 @@ import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 
 /**
- * Runs GET /shoal/v1/net/doctor. Sets exit code 1 if the report has errors, but not for warnings.
- * @throws {ClusterError} unavailable, docker.
+ * Requests the network diagnostics and prints the report. Sets exit code 1 if the report has errors, but not for
+ * warnings.
+ * @throws {ClusterError} if the cluster is unreachable or returns an error.
  */
 export async function runDoctor(
   api: ApiClient,
@@ -24,7 +28,9 @@ export async function runDoctor(
   if (report.errors > 0) process.exitCode = 1;
 }
 
-/** Runs one DNS query and prints the result. The doctor starts this in a container's network namespace. */
+/**
+ * Runs one DNS query and prints the result. `shoal net doctor` runs this command in a container's network namespace.
+ */
 export async function printDnsQuery(
   server: string,
   name: string,

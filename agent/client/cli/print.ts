@@ -1,6 +1,8 @@
 import { plainText } from "../../host/plain-text.ts";
 
-/** Prints text with control characters made harmless. Do not use it for JSON or file content. */
+/**
+ * Prints a line with its control characters replaced. Do not use this for JSON or file contents, which it would alter.
+ */
 export function print(text: string): void {
   process.stdout.write(`${plainText(text)}\n`);
 }

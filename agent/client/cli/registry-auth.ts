@@ -17,7 +17,7 @@ import {
 import { DOCKER_HUB, registryOfImage } from "../../images/image-name.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
 
-/** Generous, because a credential helper may prompt for a passphrase. */
+/** The timeout is long because a credential helper may prompt the user for a passphrase. */
 const HELPER_TIMEOUT_MS = 120_000;
 /** The user name that a credential helper returns when the secret is an identity token. */
 const TOKEN_NAME = "<token>";
@@ -84,7 +84,10 @@ export function registryAuths(
   return found;
 }
 
-/** A malformed value is only a warning, as in the Docker CLI: CI systems set the variable for their own use too. */
+/**
+ * Reads credentials from DOCKER_AUTH_CONFIG. As in the Docker CLI, a malformed value only causes a warning, because CI
+ * systems also set this variable for other purposes.
+ */
 function authsFromEnv(env: Env): Auths {
   const text = env["DOCKER_AUTH_CONFIG"] ?? "";
   try {
@@ -96,7 +99,10 @@ function authsFromEnv(env: Env): Auths {
   }
 }
 
-/** Finds a registry's key, which may also be written as a URL. The exact spelling wins. */
+/**
+ * Finds the key for a registry in a map from config.json, where a key may be a host name or a URL. If several keys
+ * match, the key that `docker login` would write is preferred.
+ */
 function keyFor(entries: object | null | undefined, registry: string): string | undefined {
   const keys = Object.keys(entries ?? {}).filter((key) => registryOf(key) === registry);
   return keys.find((key) => key === serverOf(registry)) ?? keys[0];

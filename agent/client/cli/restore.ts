@@ -29,7 +29,7 @@ export async function runRestore(api: ApiClient, file: string, flags: RestoreFla
     method: "POST",
     body: plain,
   });
-  // See RestoreResult.
+  // The response is a RestoreResult.
   const result = (await response.json()) as Record<string, string | number>;
   const { header } = backup;
   process.stdout.write(

@@ -110,7 +110,7 @@ export async function removeStack(api: ApiClient, name: string): Promise<void> {
   process.stdout.write(`Removed stack ${name}\n`);
 }
 
-// ---- calls ------------------------------------------------------------------------------------
+// ---- API requests ----
 
 function pathOf(name: string): string {
   return `/shoal/v1/stacks/${encodeURIComponent(name)}`;
@@ -132,8 +132,10 @@ async function send<T>(
 }
 
 /**
- * Returns the images that a rollback may deploy. Without `revision`, the manager chooses the newest revision that
- * differs in its model or only in its digests, so the images are those of the two newest distinct models.
+ * Returns the images that a rollback may deploy, so that their registry credentials can be looked up.
+ *
+ * Without `revision`, the manager rolls back to the newest revision whose specs or image digests differ from the
+ * current ones. The result therefore covers the current specs and the newest specs that differ from them.
  */
 async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
   const numbers = revision
@@ -169,14 +171,15 @@ function requestOf(flags: FileFlags): StackRequestBody {
     : { variables: {}, warnings: [] };
   for (const warning of given.warnings) process.stderr.write(`${plainText(warning)}\n`);
   const env: Record<string, string> = {};
-  // PWD makes relative bind mount sources resolve against the first file's directory.
+  // Override PWD, so that relative bind mount sources are resolved against the first Compose file's directory.
   for (const [key, value] of Object.entries({ ...given.variables, ...process.env, PWD: dir })) {
     if (value !== undefined) env[key] = value;
   }
   const Contents: Record<string, string> = {};
   for (const path of neededContents({ files, env })) {
     const found = resolve(dir, path.replace(/^~(?=\/)/, homedir()));
-    // A missing file may be optional. If it is required, the manager reports the error with its position.
+    // Skip a missing file, which may be optional. If it is required, the manager reports the Compose file line that
+    // names it.
     if (existsSync(found)) Contents[path] = readNamed(found).toString("base64");
   }
   return {
@@ -205,7 +208,7 @@ function readText(path: string): string {
   throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
 }
 
-/** @throws {ClusterError} invalid-argument */
+/** Returns --timeout in seconds. @throws {ClusterError} `invalid-argument` unless it is a positive number. */
 function waitSecondsOf({ timeout }: WaitFlags): number {
   const seconds = Number(timeout ?? WAIT_S_DEFAULT);
   if (seconds > 0) return seconds;
@@ -217,7 +220,10 @@ function waitSecondsOf({ timeout }: WaitFlags): number {
 
 const SETTLED = ["scheduled", "completed", "running"];
 
-/** Waits for the stack to converge. @throws {ClusterError} failed-precondition if an update failed; deadline. */
+/**
+ * Waits for the stack's services to converge.
+ * @throws {ClusterError} `failed-precondition` if an update failed; `deadline` if --timeout expires.
+ */
 async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
   if (flags.detach === true) return;
   const waitS = waitSecondsOf(flags);
@@ -250,7 +256,7 @@ async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Pro
   }
 }
 
-// ---- text -------------------------------------------------------------------------------------
+// ---- output formatting ----
 
 function progressOf(one: StackDetails["Services"][number]): string {
   const done = one.Completed > 0 ? `, ${one.Completed} completed` : "";
@@ -259,12 +265,12 @@ function progressOf(one: StackDetails["Services"][number]): string {
 }
 
 const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
-/** Longer values are shortened to the part where the old and new value differ. */
+/** When a plan is printed, values longer than this are shortened to the part where the old and new value differ. */
 const VALUE_LENGTH_MAX = 80;
-/** Characters kept at the start of a shortened value, and before the first difference. */
+/** A shortened value keeps this many characters from its start, and this many before the first difference. */
 const VALUE_HEAD_LENGTH = 20;
 
-/** Renders a plan, or with `isDone` the changes that a deployment applied. */
+/** Renders the changes that a deployment would make or, if `isDone` is true, the changes that it has made. */
 export function renderPlan(answer: PlanResponse, isDone = false): string {
   const lines = answer.Warnings.map((text) => `warning: ${text}`);
   for (const change of answer.Changes) {
@@ -273,7 +279,8 @@ export function renderPlan(answer: PlanResponse, isDone = false): string {
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
     const fields = change.Fields ?? [];
     for (const { Path, From, To } of fields) {
-      // A changed list item appears as one removal and one addition with the same path.
+      // A changed list item appears as a removal and an addition with the same path. Collect all values with that path,
+      // so that a shortened value still shows how it differs from the others.
       const beside = fields.filter((other) => other.Path === Path);
       const texts = beside.flatMap((other) => [other.From, other.To]).map(textOf);
       const shown = arrow(shortened(textOf(From), texts), shortened(textOf(To), texts));

@@ -28,7 +28,7 @@ type Key = { name?: string; ctrl?: boolean };
 
 /** Runs until the user presses q. Without a terminal, prints the current alerts once. */
 export async function runTop(api: ClusterApi): Promise<void> {
-  // Fail before switching to the alternate screen, so that a connection error stays visible.
+  // Test the connection before switching to the terminal's alternate screen, so that an error stays visible.
   await api.json("/shoal/v1/picture");
   const known = emptyClusterState();
   const { stdin, stdout } = process;
@@ -88,7 +88,8 @@ export async function runTop(api: ClusterApi): Promise<void> {
       .finally(draw);
   };
 
-  // Registered before the keypress decoder, so that the key that opens a log or shell is not passed to it.
+  // Register this handler before the keypress decoder. Otherwise the key that opens a log or shell would also be sent
+  // to that log or shell as input.
   stdin.on("data", (bytes: Uint8Array) => guest?.(bytes));
   emitKeypressEvents(stdin);
   stdin.setRawMode(true);
@@ -113,7 +114,10 @@ export async function runTop(api: ClusterApi): Promise<void> {
   stdout.write(USUAL_SCREEN);
 }
 
-/** Returns undefined if usage is unavailable. The rest of the screen already reports manager problems. */
+/**
+ * Fetches the cluster's resource usage. Returns undefined on failure, without a message, because the screen already
+ * shows when the manager is unreachable.
+ */
 async function usesOf(api: ClusterApi): Promise<UsageIndex | undefined> {
   try {
     return indexUsage((await api.json("/shoal/v1/use")) as NodeUsage[]);

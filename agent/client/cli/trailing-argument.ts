@@ -2,9 +2,9 @@
 import { ClusterError } from "../../../core/errors.ts";
 
 /**
- * Returns the positional argument. If it is missing, removes and returns the option's last value: a variadic option
- * consumes all following words, and Docker users write the name last.
- * @throws {ClusterError} invalid-argument if the option has no spare value.
+ * Returns the positional argument `given`. If it is missing, removes the last item from the option's `values` and
+ * returns that instead: a variadic option consumes all following words, including a name written last.
+ * @throws {ClusterError} `invalid-argument` if the option would be left without a value.
  */
 export function takeTrailingArgument(
   given: string | undefined,

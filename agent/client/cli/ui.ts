@@ -15,7 +15,7 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
       `Invalid port "${flags.port}": expected a number up to 65535, or 0 for a free port`,
     );
   }
-  // Report a connection error here, before the user opens a browser.
+  // Test the connection, so that an error is reported before the user opens a browser.
   await api.json("/shoal/v1/picture");
   const shown = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });
   print(shown.link());
@@ -23,6 +23,6 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
     "The link works once, on this machine only. Press Enter for a new link, or Ctrl-C to stop.",
   );
   process.stdin.on("data", () => print(shown.link()));
-  // Keep running when started without a terminal.
+  // Ignore errors on standard input, so that the console keeps running when started without a terminal.
   process.stdin.on("error", () => undefined);
 }

@@ -24,9 +24,12 @@ import { table } from "./table.ts";
 
 export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
 
-/** Covers the new binary's probation period, a rollback and a network outage of a few minutes. */
+/**
+ * How long to wait for an upgraded host to come back. It covers the new binary's health check, a rollback and a network
+ * outage of a few minutes.
+ */
 const BACK_WITHIN_MS = 10 * 60_000;
-/** A problem that lasts this long is more than an agent restart, so it is reported. */
+/** An error is printed only after it has lasted this long, because brief errors are normal while an agent restarts. */
 const REPORT_PROBLEM_AFTER_MS = 30_000;
 const LIST_TIMEOUT_MS = 30_000;
 const ACTIVATE_TIMEOUT_MS = 300_000;
@@ -47,7 +50,9 @@ type ApiNode = {
   ManagerStatus?: { Leader?: boolean; Reachability?: string };
 };
 type Node = Host & { state: string; isReachable: boolean };
-/** `obstacle` is the reason why the host is skipped. */
+/**
+ * A node with the `report` about its current binary. If `obstacle` is set, it is the reason why the node is skipped.
+ */
 type Surveyed = Node & { report?: BinaryReport; obstacle?: string };
 
 type UpgradeRun = {
@@ -55,7 +60,7 @@ type UpgradeRun = {
   calls: NodeCalls;
   program: BinaryFile;
   level: number;
-  /** Autolock is on: restarted managers wait for the unlock key. */
+  /** True if autolock is on, so that a restarted manager waits for the unlock key. */
   isLocking: boolean;
 };
 
@@ -165,7 +170,7 @@ async function survey(
   const withoutEngine = await nodesWithoutEngine(api, nodes);
   const look = async (node: Node): Promise<Surveyed> => {
     if (node.state === "down") return { ...node, obstacle: "skipped: the node is down" };
-    // The node would never become ready, and so would block the hosts after it.
+    // Skip a node whose Docker Engine is down: it would never become ready, which would block the remaining hosts.
     if (withoutEngine.has(node.id))
       return { ...node, obstacle: "skipped: its Docker Engine is down" };
     try {
@@ -202,7 +207,10 @@ async function survey(
   return found;
 }
 
-/** Docker's API shows an engine outage only as the state `unknown`, which also covers an agent's restart. */
+/**
+ * Returns the IDs of the nodes whose Docker Engine is down. Docker's node list shows such nodes as `unknown`, the same
+ * as nodes whose agent is restarting, so shoal's overview route is used to tell them apart.
+ */
 async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promise<Set<string>> {
   if (!nodes.some(({ state }) => state === "unknown")) return new Set();
   const signal = AbortSignal.timeout(LIST_TIMEOUT_MS);
@@ -210,7 +218,9 @@ async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promi
   return new Set(overview.nodes.flatMap(({ id, isEngineDown }) => (isEngineDown ? [id] : [])));
 }
 
-/** Retries, because an unreachable host may just be restarting or changing its role. */
+/**
+ * Asks a node which binary it runs. Retries on failure, because the node may just be restarting or changing its role.
+ */
 async function firstReport(calls: NodeCalls, { id }: Node): Promise<BinaryReport> {
   for (let tries = 1; ; tries += 1) {
     try {
@@ -271,7 +281,7 @@ async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed):
   const { id, name, report } = host;
   if (!report) return;
   let wish: ActivateRequest | undefined;
-  // Skip the upload if an earlier, interrupted run already started this binary's probation period.
+  // Skip the upload if the host is already trying out this binary, because an interrupted `shoal upgrade` activated it.
   if (!isTrying(report) || report.trial?.sha256 !== program.sha256) {
     wish = { ...(await carrier.upload(id, report, progressOf(name))), level };
     if (host.role === "manager") await waitForSpareQuorum(site, host);
@@ -286,8 +296,9 @@ async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed):
 }
 
 /**
- * Activates the new binary and resolves once the host has committed the upgrade. The request or its response can be
- * lost on a poor link or when the agent restarts, so it is repeated if the host reports no upgrade in progress.
+ * Activates the new binary and resolves once the host has committed the upgrade. The activation request or its response
+ * can be lost on a poor link or during an agent restart, so the request is repeated if the host reports no upgrade in
+ * progress.
  * @throws {NodeRejectedError} if the new binary failed.
  */
 async function activateBinary(
@@ -343,8 +354,8 @@ function progressOf(name: string): (received: number, total: number) => void {
 }
 
 /**
- * Polls until `isSo` returns true, and prints a persistent error once.
- * @throws {ClusterError} deadline, with the last error.
+ * Polls until `isSo` returns true. If the polling keeps failing with the same error, that error is printed once.
+ * @throws {ClusterError} `deadline` on timeout, with the last error.
  */
 async function until(host: Node, what: string, isSo: () => Promise<boolean>): Promise<void> {
   const startedMs = performance.now();

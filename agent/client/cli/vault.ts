@@ -4,7 +4,10 @@ import type { ApiClient } from "../api-client.ts";
 import type { VaultStatus } from "../../sealing/data-keys.ts";
 
 const POLL_MS = 250;
-/** How long to wait. An unreachable manager delays the rotation, which then continues in the background. */
+/**
+ * How long the command waits for the rotation. If an unreachable manager delays it further, the rotation continues in
+ * the background.
+ */
 const WAIT_MS = 120_000;
 
 /** @throws {ClusterError} if the agent rejects the request; deadline if the rotation does not finish in time. */

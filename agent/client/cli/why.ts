@@ -4,7 +4,7 @@ import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 import { ago, table } from "./table.ts";
 
-/** @throws {ClusterError} unavailable; docker, with the agent's error message. */
+/** Prints the diagnosis of a service or task. @throws {ClusterError} if the request fails. */
 export async function printWhy(api: ApiClient, ref: string): Promise<void> {
   const response = await api.request(`/shoal/v1/why/${encodeURIComponent(ref)}`);
   const report = (await response.json()) as WhyReport;

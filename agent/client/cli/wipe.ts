@@ -31,7 +31,8 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
       `This host is in a cluster (${dataDir}/node.json). Leave the cluster first, or pass --force to delete the host's containers and cluster state`,
     );
   }
-  // Without the local task store there is no record that these containers may be removed.
+  // The directory `node` records the containers that this node created. If it is missing, any leftover containers are
+  // removed only with --force.
   const hasJournal = existsSync(join(dataDir, "node"));
   const before = hasJournal ? NOTHING : await found(engine);
   if (before.containers.length > 0 && !isForced) {
@@ -69,7 +70,7 @@ function refuse(message: string): never {
   throw new ClusterError("failed-precondition", message);
 }
 
-/** Lists leftover containers and networks. Returns none if the engine is stopped or uninstalled. */
+/** Lists leftover containers and networks. The lists are empty if the engine is stopped or uninstalled. */
 async function found(engine: string): Promise<Leftovers> {
   try {
     return await findLeftovers(engine);

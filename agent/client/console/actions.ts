@@ -24,12 +24,12 @@ const actionSchema = z.discriminatedUnion("do", [
   z.object({ do: z.literal("deploy"), stack: name, token: name, ...wishFields }),
 ]) satisfies z.ZodType<Action>;
 
-/** @throws {ClusterError} invalid-argument */
+/** Validates the request body of a console action. @throws {ClusterError} `invalid-argument` if it is malformed. */
 export function parseAction(body: unknown): Action {
   return parse(actionSchema, body);
 }
 
-/** @throws {ClusterError} invalid-argument */
+/** Validates the submitted stack form. @throws {ClusterError} `invalid-argument` if it is malformed. */
 export function parseStackForm(body: unknown): StackForm {
   return parse(wishSchema, body);
 }

@@ -1,4 +1,4 @@
-/** Computes the cluster's alerts, most severe first, each with its reason. Pure, because the browser runs it too. */
+/** Computes the cluster's alerts, most severe first. This module does no I/O, because it also runs in the browser. */
 import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { outageRemedy } from "../../../core/objects/engine-outage.ts";
 import { majority } from "../../../core/raft/quorum.ts";
@@ -7,7 +7,7 @@ import type { ClusterState } from "./messages.ts";
 import { type Severity, unreachableHosts, STARTING_MS } from "./severity.ts";
 
 export type Alert = {
-  /** Stable across updates for the same problem. */
+  /** Identifies the problem. The ID stays the same each time the alerts are recomputed. */
   id: string;
   severity: Severity;
   title: string;
@@ -15,9 +15,9 @@ export type Alert = {
   /** The service or node that the alert is about. */
   service?: string;
   node?: string;
-  /** The task whose log has the details. */
+  /** The ID of a failed task, whose log has the details. */
   failedTask?: string;
-  /** A suggested fix, in addition to those of `shoal why`. */
+  /** A suggested fix, shown in addition to the suggestions from `shoal why`. */
   help?: string;
 };
 export type ClusterSnapshot = {
@@ -159,8 +159,8 @@ function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[]
 }
 
 /**
- * Finds the desired tasks that are not known to be running. `unheard` lists tasks on unreachable hosts that have no
- * replacement.
+ * Finds the tasks that should be running but are not known to be. `starting` lists those on reachable hosts. `unheard`
+ * lists those on unreachable hosts (`silent`) that have not been replaced.
  */
 function missingOf(
   tasks: readonly OverviewTask[],

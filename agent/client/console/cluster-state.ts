@@ -1,4 +1,4 @@
-/** The cluster state held by the browser or by `shoal top`, and how updates are applied to it. Pure. */
+/** The copy of the cluster state that the browser or `shoal top` displays, and the pure functions that update it. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 import type { ClusterState, Update } from "./messages.ts";
 import type { ClusterSnapshot } from "./alerts.ts";

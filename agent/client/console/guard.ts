@@ -14,7 +14,10 @@ import { deleteCookie, getCookie, setCookie } from "hono/cookie";
 
 const COOKIE = "shoal";
 
-/** Builds the Content-Security-Policy: own origin only, and no framing. `styleNonce` allows the terminal's styles. */
+/**
+ * Builds the Content-Security-Policy, which allows only the console's own origin and forbids framing. `styleNonce`
+ * permits the inline styles of the browser terminal.
+ */
 function policy(styleNonce: string): string {
   return [
     "default-src 'none'",
@@ -34,7 +37,10 @@ export type Guard = {
   styleNonce: string;
   /** Returns a new single-use link. */
   link(port: number): string;
-  /** Rejects unauthorized requests, and exchanges the token for the cookie. */
+  /**
+   * Returns middleware that rejects unauthorized requests, and exchanges a link's single-use token for a session
+   * cookie.
+   */
   middleware(port: () => number): MiddlewareHandler;
 };
 

@@ -12,7 +12,7 @@ const TASK_KEY = "com.docker.swarm.task.id=";
 
 /** Terminal escape sequences: colours, cursor movement, titles. Source: ECMA-48 §5.4, §5.6. */
 const ESCAPES =
-  // oxlint-disable-next-line no-control-regex -- they are what is to go
+  // oxlint-disable-next-line no-control-regex -- the pattern is meant to match control characters
   /\u001b(?:\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\u0007\u001b]*(?:\u0007|\u001b\\)?|[@-Z\\-_])/g;
 
 export type LogQuery = { kind: string; id: string; tail: number; follow: boolean };
@@ -52,7 +52,10 @@ export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator
   if (held.length > 0) yield [parseLine(held.toString(), false)];
 }
 
-/** Returns the next frame, or the next line of an unframed stream. Undefined if it is incomplete. */
+/**
+ * Returns the next frame of a multiplexed log, or the next line of a raw log. Returns undefined if more bytes are
+ * needed.
+ */
 function nextPiece(held: Buffer): { bytes: Buffer; end: number; isError: boolean } | undefined {
   const isFrame =
     held.length >= FRAME_HEAD_BYTES && (held[0] ?? 0) <= 3 && held[1] === 0 && held[2] === 0;

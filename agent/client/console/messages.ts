@@ -20,7 +20,9 @@ export type ClusterState = {
   managers: ManagerState[];
   /** Version of the manager that the console is connected to. */
   version: string;
-  /** That manager's own problems: no leader, a full disk, expiring certificates. */
+  /**
+   * Problems of the manager that the console is connected to, such as no leader, a full disk or expiring certificates.
+   */
   troubles: string[];
   /** Hosts whose disk or memory is nearly full. `share` is the used fraction, from 0 to 1. */
   full?: { nodeId: string; what: "disk" | "memory"; share: number }[];
@@ -44,13 +46,13 @@ export type ManagersResponse = {
 export type NetworkUsage = {
   networks: { id: string; name: string; subnet: string; addresses: number; free: number }[];
   nodes: NodeConnections[];
-  /** Why connection counts are unavailable. */
+  /** If connection counts are unavailable, the reason. */
   problem?: string;
 };
 
 /** Changed objects by ID; null means removed. */
 type Changes<T> = Record<string, T | null>;
-/** The changes since the previous update. The first update contains everything. */
+/** The changes to the cluster state since the previous update. The first update contains the full state. */
 export type Update = {
   nodes?: Changes<OverviewNode>;
   services?: Changes<OverviewService>;
@@ -73,21 +75,27 @@ export type Action =
 
 /** A Compose file and the variables to interpolate into it. */
 export type StackForm = { text: string; env: Record<string, string> };
-/** A stack's Compose file. Empty if the stack was deployed from several files. */
+/** A stack's Compose file. `text` is empty if the stack was deployed from several files. */
 export type StackFile = { text: string };
-/** `token` identifies exactly this plan. It is absent if the plan changes nothing. */
+/**
+ * A preview of a deployment. Passing `token` to the deployment applies exactly these changes. It is absent if nothing
+ * would change.
+ */
 export type DeployPlan = StackPlan & { token?: string };
 
 /** A stack's revisions, oldest first. Empty for a stack created by `docker stack deploy`. */
 export type StackRevisions = { revisions: { number: number; atMs: number; repeats?: number }[] };
-/** The changes that a revision would make, one per line. */
+/** The changes that a deployment or rollback would make, one per line. */
 export type StackPlan = { lines: string[] };
 
 export type LogLine = { at: string; task: string; isError: boolean; text: string };
 
 /** The response of GET /shoal/v1/use, as forwarded to the browser. */
 export type ClusterUsage = { nodes: NodeUsage[] };
-/** Response of GET /shoal/v1/nodes/<id>/use or /tasks/<id>/use. `tasks` is present only for a node. */
+/**
+ * The resource usage of a node or task, from GET /shoal/v1/nodes/<id>/use or /tasks/<id>/use. `past` holds earlier
+ * samples, and `tasks` is present only for a node.
+ */
 export type UsageResponse = {
   now?: HostUsage;
   past: UsagePoint[];

@@ -28,7 +28,7 @@ const TAIL_MAX = 5_000;
 
 export type ConsoleOptions = {
   api: ClusterApi;
-  /** 0 selects a free port. */
+  /** The port to listen on. 0 selects a free port. */
   port: number;
   isReadOnly: boolean;
 };
@@ -39,7 +39,7 @@ export type Console = {
   stop(): Promise<void>;
 };
 
-/** @throws {ClusterError} unavailable if the port is in use. */
+/** Starts the console's HTTP server. @throws {ClusterError} `unavailable` if the port is in use. */
 export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const { api, isReadOnly } = options;
   const assets = await loadAssets();
@@ -154,7 +154,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
 async function accessOf(api: ClusterApi): Promise<Access> {
   const answer = await api.call("/shoal/v1/access");
   const text = await textOf(answer);
-  // Older agents lack this route. They have two roles: a viewer gets 403 and an admin gets 404.
+  // Older agents lack this route and have only two roles, which the status reveals: a viewer gets 403 and an admin gets
+  // 404.
   if (answer.status === 403) return "look";
   if (answer.status === 404) return "all";
   if (!answer.ok) throw new ClusterError("docker", messageOf(text));
@@ -166,7 +167,7 @@ function listen(port: number, app: Hono) {
     return Bun.serve({
       hostname: "127.0.0.1",
       port,
-      // Event and log streams can be idle for a long time.
+      // Disable the idle timeout, because event and log streams can be silent for a long time.
       idleTimeout: 0,
       fetch: (request, server) => app.fetch(request, { server }),
       websocket,
@@ -229,7 +230,10 @@ async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
   return c.body(body, 200, { "Content-Type": "application/x-ndjson" });
 }
 
-/** Text messages carry the terminal size, and binary messages carry keyboard input. */
+/**
+ * Connects a WebSocket to a shell in the container. The browser's text messages carry the terminal size, and its binary
+ * messages carry keyboard input.
+ */
 function shellEvents(api: ClusterApi, container: string): WSEvents {
   let shell: Shell | undefined;
   return {

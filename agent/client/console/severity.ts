@@ -1,4 +1,4 @@
-/** Rates the health of nodes, services and tasks for the console and `shoal top`. Pure. */
+/** Pure functions that rate the health of nodes, services and tasks for the web console and `shoal top`. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 
 /** `bad`: not working. `warning`: working but degraded. */
@@ -7,7 +7,7 @@ export type Severity = "bad" | "warning" | "good";
 /** A task may take this long to start before it raises a warning. */
 export const STARTING_MS = 10_000;
 
-/** Returns the unreachable nodes by ID. Their tasks' last reported state may still be "running". */
+/** Returns the down and disconnected nodes, by ID. Tasks on these nodes may still be listed as "running". */
 export function unreachableHosts(nodes: readonly OverviewNode[]): Map<string, OverviewNode> {
   const silent = nodes.filter(({ state }) => state === "down" || state === "disconnected");
   return new Map(silent.map((node) => [node.id, node]));
@@ -23,7 +23,10 @@ export function serviceSeverity({ running, wanted, update }: OverviewService): S
   return running < wanted || update?.state.endsWith("paused") ? "warning" : "good";
 }
 
-/** Rates a node together with its tasks. A task that has only just begun to start is not a warning. */
+/**
+ * Rates the health of a node and its tasks. A task that has been starting for less than STARTING_MS does not count as a
+ * warning.
+ */
 export function nodeSeverity(
   node: OverviewNode,
   tasks: readonly OverviewTask[],

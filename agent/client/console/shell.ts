@@ -22,7 +22,7 @@ export type Shell = {
   close(): void;
 };
 
-/** Starts the shell. Input that arrives before it is running is buffered. */
+/** Starts a shell in the container. Keyboard input is buffered until the shell is running. */
 export function openShell(api: ClusterApi, container: string, page: Page): Shell {
   let stream: Socket | undefined;
   let execId = "";

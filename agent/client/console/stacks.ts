@@ -8,8 +8,9 @@ import { ClusterError } from "../../../core/errors.ts";
 const FIELDS_MAX = 20;
 
 /**
- * Lists a stack's revisions. A stack from `docker stack deploy` is only a label, and has none.
- * @throws {ClusterError}
+ * Lists a stack's revisions. A stack created by `docker stack deploy` has none, because it exists only as a label on
+ * its services.
+ * @throws {ClusterError} if the request fails.
  */
 export async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevisions> {
   const answer = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
@@ -26,13 +27,16 @@ export async function revisionsOf(api: ClusterApi, name: string): Promise<StackR
   };
 }
 
-/** Returns the changes that a rollback to `revision` would make. @throws {ClusterError} */
+/** Returns the changes that a rollback to `revision` would make. @throws {ClusterError} if the request fails. */
 export async function planOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
   const path = `${rollbackPath(name, revision)}&plan=1`;
   return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanResponse) };
 }
 
-/** Returns the changes that deploying a Compose file would make. @throws {ClusterError} also for an invalid file. */
+/**
+ * Returns the changes that deploying a Compose file would make.
+ * @throws {ClusterError} if the request fails or the file is invalid.
+ */
 export async function deployPlanOf(
   api: ClusterApi,
   name: string,
@@ -43,7 +47,7 @@ export async function deployPlanOf(
   return { lines: linesOf(answer), ...(answer.IsChange ? { token: answer.Token } : {}) };
 }
 
-/** @throws {ClusterError} */
+/** Returns the Compose file from which a stack was deployed. @throws {ClusterError} if the request fails. */
 export async function fileOf(api: ClusterApi, name: string): Promise<StackFile> {
   const { Files } = (await api.json(
     `/shoal/v1/stacks/${encodeURIComponent(name)}`,

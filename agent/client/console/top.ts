@@ -1,4 +1,4 @@
-/** Rendering and key handling for `shoal top`. Pure; ../cli/top.ts drives the terminal. */
+/** Rendering and key handling for `shoal top`. This module does no I/O; ../cli/top.ts drives the terminal. */
 import { stripVTControlCharacters, styleText } from "node:util";
 import { unreachable } from "../../../core/assert.ts";
 import { plainLine } from "../../host/plain-text.ts";
@@ -17,9 +17,9 @@ export type TopState = {
   /** Restricts the task list to this service or host. */
   of?: { id: string; name: string };
   selected: number;
-  /** A confirmation prompt and the action that it guards. */
+  /** The pending confirmation prompt, and the action to run if the user confirms. */
   question?: { text: string; action: Action };
-  /** The result of the last key press. */
+  /** A status line that shows the result of the last key press. */
   message: string;
 };
 export const FIRST_STATE: TopState = { list: "alerts", selected: 0, message: "" };
@@ -65,7 +65,7 @@ export function rowsOf(
   uses?: UsageIndex,
 ): Row[] {
   const { nodes, services, tasks } = seen;
-  /** As in `docker stats`, 100% means one CPU. */
+  /** Returns the CPU and memory cells of a row. As in `docker stats`, 100% means one CPU. */
   const cellsOf = (use: ResourceUsage | undefined) =>
     use ? [percentText(use.cpus), sizeText(use.memoryBytes)] : ["", ""];
   const nameOf = new Map(nodes.map(({ id, name }) => [id, name]));
@@ -138,7 +138,7 @@ export function rowsOf(
   }
 }
 
-/** Formats a host's usage as a share of its capacity. Missing data must not look like 0%. */
+/** Formats a host's usage as percentages of its capacity. A host without data shows "no data" instead of 0%. */
 function hostCells({ cpus, memoryBytes }: OverviewNode, use: NodeUsage | undefined): string[] {
   if (!use) return ["", "", "", ""];
   if (!use.host) return ["no data", "", "", ""];

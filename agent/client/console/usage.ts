@@ -1,4 +1,4 @@
-/** Indexes and formats resource usage for the console and `shoal top`. Pure. */
+/** Pure functions that index and format resource usage for the web console and `shoal top`. */
 import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
 import type { ClusterState } from "./messages.ts";
 
@@ -51,7 +51,10 @@ export function sharesOf(
   };
 }
 
-/** Sums the usage of `count` tasks. Returns undefined if any is missing, since a partial sum would mislead. */
+/**
+ * Sums the resource usage of a service's `count` tasks. Returns undefined if some tasks have not reported their usage,
+ * because a partial sum would be misleading.
+ */
 export function sumOf(uses: readonly ResourceUsage[], count: number): ResourceUsage | undefined {
   if (uses.length === 0 || uses.length < count) return undefined;
   return {
@@ -60,10 +63,13 @@ export function sumOf(uses: readonly ResourceUsage[], count: number): ResourceUs
   };
 }
 
-/** Used fractions of disk and memory that raise an alert. */
+/** An alert is raised when this fraction of a host's disk or memory is in use. */
 const FULL = { disk: 0.9, memory: 0.95 } as const;
 
-/** Finds nearly full hosts. Shares are rounded to whole percent, so that tiny changes send no update. */
+/**
+ * Finds the hosts whose disk or memory is nearly full. The used fraction is rounded to a whole percent, so that tiny
+ * changes do not trigger an update to the browser.
+ */
 export function fullHosts(nodes: readonly NodeUsage[]): NonNullable<ClusterState["full"]> {
   return nodes.flatMap(({ nodeId, host }) => {
     const { space, memoryBytes = 0, memoryLimitBytes = 0 } = host ?? {};

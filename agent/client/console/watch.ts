@@ -19,7 +19,7 @@ export type Watch = {
 
 export function createWatch(api: ClusterApi): Watch {
   const followers = new Set<(update: Update) => void>();
-  /** The objects that subscribers have received, as JSON. */
+  /** The JSON of each object as it was last sent to the subscribers, used to detect changes. */
   const known: Known = { nodes: new Map(), services: new Map(), tasks: new Map() };
   let cluster = "";
   let failure = "";
@@ -28,14 +28,17 @@ export function createWatch(api: ClusterApi): Watch {
   let full: ClusterState["full"];
   let fullAtMs = Number.NEGATIVE_INFINITY;
 
-  /** Runs separately from the overview request, which must not wait for slow hosts. */
+  /**
+   * Checks for hosts with a nearly full disk or memory. This queries every host, so it runs in the background, where a
+   * slow host cannot delay the once-per-second poll.
+   */
   const lookForFull = async () => {
     if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
     fullAtMs = performance.now();
     try {
       full = fullHosts((await api.json("/shoal/v1/use")) as NodeUsage[]);
     } catch (error) {
-      // Older managers lack this route. Any other failure is reported by the overview request.
+      // Ignore the error: older managers lack this route, and the main poll reports any other failure.
       if (!(error instanceof ClusterError)) throw error;
       full = undefined;
     }
@@ -54,7 +57,7 @@ export function createWatch(api: ClusterApi): Watch {
       ...clusterState(await api.json("/shoal/v1/status")),
       ...(full === undefined || full.length === 0 ? {} : { full }),
     };
-    // Nothing below can throw, so every object that is recorded as sent does reach the subscribers.
+    // changesOf() marks objects as sent. Nothing below may throw, or the subscribers would never receive those objects.
     const update: Update = {};
     if (answer.ok) {
       tag = answer.headers.get("etag") ?? "";
@@ -150,7 +153,7 @@ type Status = {
 };
 
 function clusterState(answer: unknown): ClusterState {
-  // The response of /shoal/v1/status.
+  // `answer` is the response of GET /shoal/v1/status.
   const { version, node, raft, raftError } = answer as Status;
   const troubles = [node.error, raftError?.message].filter((text) => text !== undefined);
   if (node.disk && node.disk.state !== "ok")
@@ -160,7 +163,7 @@ function clusterState(answer: unknown): ClusterState {
   return {
     version,
     troubles: [...new Set(troubles)],
-    // A learner is still catching up and has no vote.
+    // Leave out Raft learners, which are still catching up and have no vote.
     managers: (raft?.members ?? [])
       .filter(({ isLearner }) => !isLearner)
       .map(({ nodeId, isReachable }) => ({

@@ -12,13 +12,16 @@ const RESPONSE_BYTES_MAX = 65_536;
 
 export type NodeCall = {
   method: "GET" | "POST";
-  /** The part of the path after `/program`. */
+  /** The suffix to append to the node's upgrade route, `/shoal/v1/nodes/<id>/program`. */
   path?: string;
   body?: Uint8Array;
   timeoutMs: number;
 };
 
-/** Tells from an error message which side is too old for the call. Released versions send no reason code. */
+/**
+ * Determines from an error message which agent is too old for the request: the manager that this client is connected to
+ * (`here`), the leader, or the target node. Older versions send no error code, so the text is matched.
+ */
 function findTooOld(message: string): "here" | "leader" | "node" | undefined {
   const { unknownRoute, streamsUnsupported, routeNotServed, nodeTooOld } = PEER_ERROR_TEXTS;
   if (message === unknownRoute) return "here";
@@ -26,7 +29,9 @@ function findTooOld(message: string): "here" | "leader" | "node" | undefined {
   return message.includes(routeNotServed) || message.includes(nodeTooOld) ? "node" : undefined;
 }
 
-/** The node rejected the request. Other errors may be connection failures and can be retried. */
+/**
+ * Thrown when a node rejects a request, which is final. Other errors may be connection failures that can be retried.
+ */
 export class NodeRejectedError extends Error {
   override name = "NodeRejectedError";
   readonly tooOld: ReturnType<typeof findTooOld>;
@@ -38,7 +43,11 @@ export class NodeRejectedError extends Error {
 }
 
 export type NodeCalls = {
-  /** Returns the parsed response. @throws {NodeRejectedError} @throws {ClusterError} unavailable if a retry may help. */
+  /**
+   * Sends a request to a node and returns the parsed response.
+   * @throws {NodeRejectedError} if the node rejects the request.
+   * @throws {ClusterError} `unavailable` if a retry may help.
+   */
   call(nodeId: string, call: NodeCall): Promise<unknown>;
   report(nodeId: string, patch?: string): Promise<BinaryReport>;
   close(): void;
@@ -76,7 +85,7 @@ export function createNodeCalls(api: { openConnection(): Connection }): NodeCall
     call,
     report: async (nodeId, patch) => {
       const path = patch === undefined ? "" : `?patch=${patch}`;
-      // Not validated: the response comes from a cluster member, through a manager.
+      // The response is not validated, because it comes from a trusted cluster node.
       return (await call(nodeId, {
         method: "GET",
         path,

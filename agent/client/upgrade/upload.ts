@@ -1,6 +1,6 @@
 /**
- * Uploads a binary to a node, as a patch against the node's current binary if that is known. Chunks are sent one at a
- * time and kept small, so that heartbeats on a poor link do not queue behind them.
+ * Uploads a binary to a node. If this client has a copy of the node's current binary, it sends only a binary diff.
+ * Chunks are small and sent one at a time, so that they do not delay heartbeats on a slow link.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { sha256 } from "../../blobs/store.ts";
@@ -19,8 +19,9 @@ type Patch = { id: string; bytes: Uint8Array; base?: string };
 
 export type Uploader = {
   /**
-   * Resolves when the upload is complete, with the fields of the activation request.
-   * @throws {ClusterError} unavailable if the link stays down too long. @throws {NodeRejectedError}
+   * Uploads the binary, and returns the fields needed for the request that activates it.
+   * @throws {ClusterError} `unavailable` if the node stays unreachable for too long.
+   * @throws {NodeRejectedError} if the node rejects the upload.
    */
   upload(
     nodeId: string,
@@ -29,7 +30,10 @@ export type Uploader = {
   ): Promise<Pick<ActivateRequest, "id" | "sha256" | "base">>;
 };
 
-/** `known` is a binary that nodes may be running, used as the patch base. It is read on first use. */
+/**
+ * Creates an uploader for the binary `program`. Nodes that currently run the binary `known` receive only a diff against
+ * it. `known` is read when it is first needed.
+ */
 export function createUploader(
   calls: NodeCalls,
   program: BinaryFile,

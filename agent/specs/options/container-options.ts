@@ -53,16 +53,19 @@ export type ContainerOption<T = unknown> = {
   /** The name of the `docker run` flag, which is also the label's name after `shoal.`. */
   label: string;
   kind: OptionKind<T>;
-  /** The option's path in the container create request. Absent if the option is not a container setting. */
+  /**
+   * The option's dotted path in the Engine API's container create request. Absent if the option is not part of that
+   * request.
+   */
   at?: string;
-  /** True if the cluster implements the option itself, instead of copying it into the create request. */
+  /** True if shoal implements the option itself, instead of copying it into the container create request. */
   isPlanned?: boolean;
-  /** An example label value, used by the manual and the lab test. */
+  /** An example label value, used in the manual and in the integration test. */
   example: string;
   doc: string;
   /** The ContainerSpec field with the same meaning. If both are set, their values must be equal. */
   equivalentField?: keyof ContainerSpec;
-  /** Explains why the option does not appear in `docker inspect` on the lab's engine. */
+  /** If the integration test cannot see the option in `docker inspect`, the reason why. */
   inspectNote?: string;
   /** The first major version of Docker Engine that supports the option. Older engines silently ignore it. */
   sinceEngine?: number;
@@ -571,8 +574,9 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
 }
 
 /**
- * Keeps the existing `Shoal` field if an update omits it. The Docker CLI drops fields that it does not know, so every
- * `docker service update` would otherwise remove the options. Send an empty `Shoal` to remove them.
+ * Keeps the existing `ContainerSpec.Shoal` field (shoal's extra container options) if an update omits it. The Docker
+ * CLI drops unknown fields, so every `docker service update` would otherwise remove the options. Send an empty `Shoal`
+ * to remove them.
  */
 export function keepShoalFields(spec: ServiceSpec, before: ServiceSpec): ServiceSpec {
   const kept = before.TaskTemplate.ContainerSpec.Shoal;
@@ -679,7 +683,10 @@ function labelled(spec: ServiceSpec): Labelled {
   return found;
 }
 
-/** Returns `undefined` for invalid syntax, so that the caller's `accepts` check reports the error. */
+/**
+ * Parses a label's values. Returns `undefined` for invalid syntax, which the caller then reports with the expected
+ * syntax.
+ */
 function readLabel(kind: OptionKind<unknown>, texts: string[]): unknown {
   try {
     return kind.read(texts);
@@ -773,7 +780,8 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
     );
   }
   if (options.OomKillDisable && !memoryBytes) {
-    // The engine only warns about this, although the container could exhaust the host's memory.
+    // The engine only warns about this combination. shoal rejects it, because the container could exhaust the host's
+    // memory.
     rejectOption(
       what("OomKillDisable"),
       "the container could exhaust the node's memory: set --limit-memory",

@@ -1,6 +1,6 @@
 /**
- * The value types of container options. Each kind parses labels in `docker run` syntax and validates JSON values.
- * Parsed labels go through the same validation as fields, so both forms accept the same values.
+ * The value types ("kinds") of container options. Each kind parses label values in `docker run` syntax and validates
+ * JSON values. A parsed label is validated in the same way as a JSON field, so both forms accept the same values.
  *
  * Sizes follow Docker's RAMInBytes: k, m and g are powers of 1024.
  */
@@ -19,7 +19,7 @@ export type OptionKind<T> = {
   /** True if the option takes several values, which may be spread over several labels. */
   isList: boolean;
   /**
-   * Parses the label values: exactly one, unless `isList` is set.
+   * Parses the values of the option's labels. There is exactly one value unless `isList` is true.
    * @throws {ClusterError} for invalid syntax.
    */
   read(texts: readonly string[]): T;
@@ -27,7 +27,7 @@ export type OptionKind<T> = {
   accepts(value: unknown): boolean;
 };
 
-/** Limits the values of one option, so that a mistake or an attack cannot exhaust the managers' memory. */
+/** Limits the number of values in one option, so that a mistake or an attack cannot exhaust the managers' memory. */
 const LIST_LENGTH_MAX = 1_000;
 
 /** Signals invalid syntax. The caller replaces the message with the label's name and the expected syntax. */

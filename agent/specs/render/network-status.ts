@@ -5,10 +5,16 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import type { Json } from "./render.ts";
 
 export const NETWORK_STATUS_SINCE = "1.52";
-/** Docker counts the network address, the gateway and the broadcast address as used; IPv6 has no broadcast. */
+/**
+ * The number of reserved addresses that Docker counts as used: the network address, the gateway and, for IPv4 only, the
+ * broadcast address.
+ */
 const RESERVED = { ipv4: 3, ipv6: 2 };
 
-/** Returns the fields to add to a network inspection, or no fields if the engines assign the network's addresses. */
+/**
+ * Returns the `Status` field for `docker network inspect`. Returns an empty object if each node's engine, not the
+ * cluster, assigns the network's addresses.
+ */
 export function renderNetworkStatus(view: ClusterView, { id, subnet, subnet6 }: Network): Json {
   const pool = openAddressPools(view).get(id);
   if (!pool || subnet === undefined) return {};

@@ -187,7 +187,10 @@ function renderEndpoint(service: Service, view: ClusterView): Json {
   };
 }
 
-/** Looks up a port's name in the spec, because allocated ports have no names. */
+/**
+ * Looks up a published port's name in the service spec, because the endpoint's allocated ports are stored without
+ * names.
+ */
 function nameOfPort(
   port: ServiceEndpoint["ports"][number],
   specPorts: readonly PortConfig[],
@@ -202,8 +205,8 @@ function nameOfPort(
 }
 
 /**
- * Fills in the enum fields that Docker always returns for a section that is present, such as the update order. The
- * result is only displayed, never stored.
+ * Fills in the default values of enum fields, such as the update order, in each section that the spec has. Docker
+ * always returns these fields. The result is only displayed, never stored.
  */
 export function withEnumDefaults(spec: ServiceSpec): ServiceSpec {
   const words = { FailureAction: "pause", Order: "stop-first" } as const;
@@ -242,7 +245,10 @@ function taskSpecWithEnumDefaults(spec: TaskSpec): TaskSpec {
   };
 }
 
-/** Drops DNS servers that are not IP addresses. Older shoal versions accepted them, but newer clients fail on them. */
+/**
+ * Drops DNS servers that are not IP addresses. Older shoal versions accepted such values, but newer Docker clients fail
+ * to parse them.
+ */
 function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
   const { Nameservers, ...rest } = config;
   const plain = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
@@ -252,7 +258,7 @@ function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
 const NO_CREDENTIALS = { Config: "", File: "", Registry: "" };
 const NO_CONTEXT = { Disable: false, User: "", Role: "", Type: "", Level: "" };
 
-/** Adds the empty fields that Go always serializes. Returns null if the struct is absent. */
+/** Adds the `empty` fields, which Go always serializes, to the object `given`. Returns null if `given` is absent. */
 function withFields(empty: object, given: unknown): object | null {
   return typeof given === "object" && given !== null ? { ...empty, ...given } : null;
 }
@@ -330,7 +336,8 @@ export function withDefaults(spec: ServiceSpec): ServiceSpec {
       },
       Placement: template.Placement ?? {},
     },
-    // Jobs may not have these fields, so a client that sent the spec back would get an error.
+    // Omit these defaults for jobs, which may not have an update or rollback config. A client that sent the spec back
+    // would get an error.
     ...(isJob(spec)
       ? {}
       : {
@@ -389,15 +396,19 @@ export function renderTask(task: Task, view: ClusterView): Json {
   };
 }
 
-/** Shows a task that was stopped before assignment as shut down, because no node will ever report that state. */
+/**
+ * Returns the task state to display. A task that was stopped before it was assigned to a node is shown as shut down,
+ * because no node will ever report that state.
+ */
 function shownState({ desiredState, status: { state } }: Task): Task["status"]["state"] {
   const isEnded = desiredState === "shutdown" || desiredState === "remove";
   return isEnded && !taskStateAtLeast(state, "assigned") ? "shutdown" : state;
 }
 
 /**
- * Shows a task on a down node (core/placement/disconnected-tasks.ts) as shut down, as Swarm does, because clients treat
- * every task with desired state running as live. The task shows as running again when its node returns.
+ * Returns the desired state to display. For a task on a down node this is `shutdown`, as in Swarm, because clients
+ * treat every task with desired state `running` as live. The task is shown as running again when its node returns
+ * (core/placement/disconnected-tasks.ts).
  */
 export function shownDesiredState(view: ClusterView, task: Task): Task["desiredState"] {
   return isDisconnected(view, task) ? "shutdown" : task.desiredState;

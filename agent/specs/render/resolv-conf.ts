@@ -1,4 +1,4 @@
-/** Builds a resolv.conf for containers that need other settings than the engine's embedded resolver provides. */
+/** Builds a resolv.conf for containers that cannot use the default file for Docker's embedded DNS resolver. */
 
 export const RESOLV_CONF = "/etc/resolv.conf";
 

@@ -26,7 +26,8 @@ export function alignKeys(value: unknown, schema: z.ZodType): unknown {
   if (innerType) return alignKeys(value, innerType);
   if (definition.type === "pipe") {
     const { in: first, out: last } = definition;
-    // The object schema follows the transform for preprocess(), and precedes it for transform().
+    // A zod pipe has a transform on one side and the object schema on the other: the schema is `out` for preprocess(),
+    // and `in` for transform().
     const isBefore = (first?.def as unknown as Definition | undefined)?.type === "transform";
     const next = isBefore ? last : first;
     return next ? alignKeys(value, next) : value;

@@ -43,7 +43,8 @@ export function parseFilters(text: string | undefined, accepted: readonly string
 }
 
 /**
- * Parses filters without restricting the keys, for requests that the engine validates. Returns undefined if malformed.
+ * Parses filters with any keys, for requests whose keys the Docker Engine will validate. Returns undefined if the text
+ * is malformed.
  */
 export function parseAnyFilters(text: string | undefined): Filters | undefined {
   try {
@@ -99,7 +100,10 @@ export function matchesExactly(filters: Filters, key: string, text: string): boo
   return !values || valuesByLength(values).get(text.length)?.has(text) === true;
 }
 
-/** Limits the regular expressions per key, as each is tested against every object. Plain names and IDs do not count. */
+/**
+ * Limits the number of regular expressions per filter key, because each is tested against every object. Plain names and
+ * IDs do not count.
+ */
 const PATTERNS_MAX = 100;
 const patterns = new WeakMap<readonly string[], readonly ((text: string) => boolean)[]>();
 

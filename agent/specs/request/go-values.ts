@@ -17,7 +17,10 @@ export function goTime(atMs: UnixMs): string {
 
 /** The nesting limit for a request body, far above the depth of any valid spec. */
 const DEPTH_MAX = 100;
-/** Limits the values in a body, since each takes microseconds to process. It is enough to publish every port. */
+/**
+ * Limits the number of JSON values in a request body, because each takes microseconds to process. The limit still
+ * allows a service that publishes every port.
+ */
 const VALUES_MAX = 400_000;
 
 /**
@@ -60,7 +63,8 @@ function withoutNullsBelow(
 }
 
 /**
- * Drops zero scalars and empty lists, like Go's `omitempty`. `keep` lists pointer fields, whose zero values are kept.
+ * Drops fields that are zero, false or empty, like Go's `omitempty`. The fields in `keep` are pointers in Go, so their
+ * zero values are kept.
  */
 export function omitEmpty<T extends object>(value: T, keep: readonly string[] = []): T {
   const kept = Object.entries(value).filter(

@@ -5,18 +5,21 @@
 import type * as Re2 from "re2js";
 
 const SOURCE_LENGTH_MAX = 1_000;
-/** The matching time is proportional to the number of instructions in the compiled program. */
+/** Limits the size of a compiled pattern, because matching time is proportional to its number of instructions. */
 const INSTRUCTIONS_MAX = 2_000;
-/** re2js reports a program's size only after compiling it, and compiles programs of over a million instructions. */
+/**
+ * Limits a pattern's estimated size before it is compiled. re2js reports the real size only after compiling, and would
+ * compile a pattern of over a million instructions.
+ */
 const ESTIMATED_INSTRUCTIONS_MAX = 10_000;
-/** Each Unicode class or range takes up to a few milliseconds to compile when case is ignored. */
+/** Limits the Unicode classes and ranges in a pattern. Each can take milliseconds to compile if case is ignored. */
 const UNICODE_CLASSES_MAX = 4;
-/** Each repetition of a Unicode class can copy its table of several hundred ranges. */
+/** Scales the size estimate of a pattern with Unicode classes: each repetition can copy hundreds of ranges. */
 const UNICODE_COST_FACTOR = 50;
 const UNICODE_CLASS = /\\[pP]|-(?:\\x\{|\P{ASCII})/gu;
 /** A counted repetition, such as `{2,5}`. */
 const REPETITION = /\{(?<min>\d+)(?:,(?<max>\d*))?\}/g;
-/** Splits a pattern so that parentheses that are quoted, escaped or in a character class do not count as groups. */
+/** Matches one token of a pattern. Parentheses that are quoted, escaped or in a character class are not groups. */
 const TOKEN = new RegExp(
   [
     /\\Q(?<quoted>.*?)(?:\\E|$)/,
@@ -36,7 +39,7 @@ const TOKEN = new RegExp(
  */
 export function compilePattern(source: string): ((text: string) => boolean) | undefined {
   if (!isCheapToCompile(source)) return undefined;
-  // Loaded on first use, because it takes about 7 MB and most agents never see a pattern.
+  // Load re2js on first use, because it needs about 7 MB of memory and most agents never receive a pattern.
   const { RE2JS, RE2JSException } = require("re2js") as typeof Re2;
   try {
     const pattern = RE2JS.compile(source);
@@ -60,9 +63,10 @@ function isCheapToCompile(source: string): boolean {
 const countOf = ({ groups }: RegExpExecArray) =>
   Math.max(1, Number(groups?.["max"] || groups?.["min"]));
 
-/** Estimates the program's size. A repetition multiplies only the size of the preceding atom or group. */
+/** Estimates the size of the compiled pattern. A repetition multiplies only the size of the preceding atom or group. */
 function estimateInstructions(source: string): number {
-  // In "-[:", the bracket ends a range or starts a named class. TOKEN cannot tell which, so assume all is nested.
+  // In "-[:", the bracket may end a range or start a named class such as [:alpha:]. The tokenizer cannot tell which,
+  // so assume the worst case, in which every repetition applies to the whole pattern.
   if (source.includes("-[:")) {
     return [...source.matchAll(REPETITION)].reduce(
       (size, match) => size * countOf(match),
@@ -76,7 +80,8 @@ function estimateInstructions(source: string): number {
   for (const match of source.matchAll(TOKEN)) {
     const [token] = match;
     const { quoted, flags, min } = match.groups ?? {};
-    // These compile to nothing, so a repetition after them applies to the operand before them.
+    // Skip flags such as (?i) and an empty \Q\E. They compile to nothing, so a repetition that follows them applies to
+    // the preceding atom or group.
     if (flags !== undefined || quoted === "") continue;
     if (min !== undefined) {
       size += (size - operandStart) * (countOf(match) - 1);

@@ -62,7 +62,10 @@ export function asControlError(error: unknown): unknown {
   });
 }
 
-/** Returns the status and message for any thrown value. Unexpected errors expose their message: clients are trusted. */
+/**
+ * Returns the HTTP status and message for any thrown value. Even an unexpected error's message is returned, because API
+ * clients are trusted.
+ */
 export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {
     const message = error.code === "version-conflict" ? OUT_OF_SEQUENCE : error.message;

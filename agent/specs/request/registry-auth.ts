@@ -1,6 +1,6 @@
 /**
- * Returns an X-Registry-Auth value as padded base64url. The engine treats any other base64 variant as "no credentials"
- * without an error, and both older clients and stored specs have unpadded values.
+ * Converts an X-Registry-Auth value to padded base64url. The engine silently treats any other base64 variant as "no
+ * credentials", and unpadded values occur in older clients' requests and in stored specs.
  */
 export function canonicalRegistryAuth(registryAuth: string): string {
   const bare = registryAuth.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");

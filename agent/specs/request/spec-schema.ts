@@ -18,7 +18,7 @@ const integer = z.int().exactOptional();
 const count = z.int().nonnegative().exactOptional();
 const record = z.looseObject({});
 
-/** An optional enum that also accepts "". `say` builds the complete error message for any other string. */
+/** Returns a schema for an optional enum that also accepts "". `say` builds the error message for any other string. */
 function oneOf<const W extends string>(words: readonly W[], say: (given: string) => string) {
   return z
     .union([z.enum(words), z.literal("")], {
@@ -28,7 +28,7 @@ function oneOf<const W extends string>(words: readonly W[], say: (given: string)
 }
 
 /**
- * Accepts the `words` in any letter case, as Swarm does for the enums that it converts with ToUpper. Other values reach
+ * Wraps `schema` so that it accepts the enum values in `words` in any letter case, as Swarm does. Other values reach
  * `schema` unchanged, so that an error quotes them as they were sent.
  */
 function anyCase<T extends z.ZodType>(words: readonly string[], schema: T) {
@@ -42,7 +42,10 @@ export const PROPAGATIONS = ["rprivate", "private", "rshared", "shared", "rslave
 const PROTOCOLS = ["tcp", "udp", "sctp"] as const;
 const PUBLISH_MODES = ["ingress", "host"] as const;
 
-/** An object whose fields are named only so that alignKeys() corrects their letter case. */
+/**
+ * Returns a schema that accepts any object. The `fields` are listed only so that alignKeys() corrects their letter
+ * case.
+ */
 function named(...fields: string[]) {
   const shape = Object.fromEntries(fields.map((field) => [field, z.unknown().exactOptional()]));
   return z.looseObject(shape).exactOptional();
@@ -59,7 +62,8 @@ const privilegesSchema = z
   .transform((given): Record<string, unknown> => omitEmpty(given));
 
 /**
- * An object that drops zero values like Go's `omitempty`. `keep` lists the pointer fields and `maps` the map fields.
+ * Returns an object schema that drops zero values, like Go's `omitempty`. Fields in `keep` are never dropped, because
+ * they are pointers in Go. Fields in `maps` are dropped if they are empty maps.
  */
 function struct<S extends z.ZodRawShape>(
   shape: S,
@@ -143,7 +147,8 @@ function withHealthcheck(container: unknown): unknown {
 }
 
 /**
- * Returns the error for a DNS server that is not an IP address. Storing it would break `service ls` in newer clients.
+ * Returns the error message for a DNS server that is not an IP address. Storing such a value would break `docker
+ * service ls` in newer clients.
  */
 export function invalidDnsServerMessage(server: string): string {
   return `invalid DNS server "${server}": use an IP address, such as 192.0.2.53`;

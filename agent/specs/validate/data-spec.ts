@@ -64,7 +64,7 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   }
   if (given.Templating?.Name) {
     const name = `${of.kind} ${given.Name}`;
-    // Errors may quote a config, which API users can read anyway, but never a secret.
+    // A template error may quote a config's text, which API users can read anyway, but never a secret's.
     checkPayloadTemplate(data.toString(), of.isSealed ? { payloadOf: name } : { of: name });
   }
   return {

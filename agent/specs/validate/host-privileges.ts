@@ -1,6 +1,7 @@
 /**
  * Detects task settings that give a container access to its host. With such a setting, any user who can edit the spec
- * or exec into the container is root on the host. Every setting that is not known to be safe counts.
+ * or exec into the container is root on the host. Any setting that is not known to be safe is treated as giving host
+ * access.
  */
 import type { ContainerOptions } from "../../../core/objects/container-options.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
@@ -33,7 +34,7 @@ const HARMLESS_FIELDS: ReadonlySet<string> = new Set<keyof ContainerSpec>([
   "CapabilityDrop",
   "Ulimits",
   "PullOptions",
-  // Checked through EngineOptions, into which it is resolved.
+  // The options in `Shoal` are copied to `EngineOptions`, and are checked there.
   "Shoal",
 ]);
 const HARMLESS_OPTIONS: ReadonlySet<string> = new Set<keyof ContainerOptions>([
@@ -107,7 +108,8 @@ function findMountPrivilege({ Type, Source = "", VolumeOptions }: Mount): string
 }
 
 /**
- * Finds unknown mount fields. The engine ignores case, so a field `type` could override the `Type` that was checked.
+ * Describes the first unknown field of a mount, if any. Unknown fields are unsafe because the engine ignores case, so a
+ * field `type` could override the `Type` that was checked.
  */
 function unknownMountField(mount: Mount): string | undefined {
   const { VolumeOptions } = mount;

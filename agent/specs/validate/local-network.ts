@@ -1,8 +1,9 @@
 /**
  * Validates and renders swarm-scoped networks that use a local driver (macvlan, ipvlan, bridge or a plugin).
  *
- * The cluster stores the network's name and users. Subnets and options come from a config-only network on each node
- * (`--config-from`). A node that has created the network returns the engine's data with the cluster's ID and scope.
+ * The cluster stores the network's name and which services use it. Subnets and options come from a config-only network
+ * on each node (`--config-from`). Once a node has created the network in its engine, inspecting it there returns the
+ * engine's data with the cluster's network ID and scope.
  *
  * Source: libnetwork network.go validateConfiguration; moby daemon/cluster/convert/network.go.
  */
@@ -85,7 +86,7 @@ export function localNetworkSpec(request: NetworkCreate): NetworkSpec {
   };
 }
 
-/** Renders the network from the cluster's state, for a node that has not created it. */
+/** Renders the network from the cluster's state. Used on a node that has not created the network in its engine. */
 export function renderLocalNetwork(network: Network): Json {
   const { spec } = network;
   const { Options, IPAM } = spec;

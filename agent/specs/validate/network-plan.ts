@@ -80,7 +80,7 @@ export function checkNetworkRequest(request: NetworkCreate): void {
   if (request.Ingress && request.Internal) refuse("ingress network cannot be internal");
   const subnet6 = request.IPAM.Config.find(({ Subnet }) => Subnet?.includes(":"))?.Subnet;
   if (subnet6 !== undefined && !request.EnableIPv6) {
-    // Swarm silently drops the subnet instead.
+    // Reject the request. Swarm would silently drop the IPv6 subnet instead.
     refuse(`invalid subnet ${subnet6} : IPv6 is not enabled on this network: add --ipv6`);
   }
   const ipamDriver = request.IPAM.Driver;
@@ -93,8 +93,8 @@ export function checkNetworkRequest(request: NetworkCreate): void {
 }
 
 /**
- * Returns the network object to propose.
- * @throws {ClusterError} invalid-argument, name-conflict; failed-precondition when no subnet is free.
+ * Allocates the subnet and VXLAN ID, and returns the network object to store through Raft.
+ * @throws {ClusterError} `invalid-argument` or `name-conflict`; `failed-precondition` when no subnet is free.
  */
 export function planNetwork(
   view: ClusterView,
@@ -142,7 +142,10 @@ export function planNetwork(
   return { id, spec, subnet, gateway, ...six, vni: chooseVni(view, Options[VXLAN_OPTION]) };
 }
 
-/** Rejects an encrypted network if no node can encrypt. A node without a description yet is assumed to be able to. */
+/**
+ * Rejects an encrypted network if no node supports encryption. A node that has not reported its capabilities yet is
+ * assumed to support it.
+ */
 function requireEncryptionSupport(view: ClusterView, name: string): void {
   const nodes = view.nodes();
   const mayCarry = nodes.some(

@@ -69,8 +69,8 @@ function driverOptionWarnings(spec: Pick<NetworkSpec, "Driver" | "Options" | "En
 }
 
 /**
- * Returns the warnings for a service's network attachments. These include the warnings about each network's driver
- * options, because `docker network create` does not print the warning in its response.
+ * Returns the warnings for a service's network attachments. Warnings about each network's driver options are repeated
+ * here, because `docker network create` does not print the warnings that the API returns.
  */
 export function attachmentWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const attachments = spec.TaskTemplate.Networks ?? [];

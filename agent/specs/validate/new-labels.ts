@@ -1,6 +1,7 @@
 /**
- * The cluster feature level that each label added after 0.1.0 requires. An older manager would ignore the label as
- * leader, and would reject every later update of a service that has it.
+ * The minimum cluster feature level (the feature set that all managers support) for each label added after 0.1.0. An
+ * older manager would ignore the label while it is the leader, and would reject every later update of a service that
+ * has the label.
  */
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
@@ -19,8 +20,9 @@ const LEVELS: Record<string, number> = {
 };
 
 /**
- * Checks the feature level for the labels that are added or changed. Unchanged labels are always accepted.
- * @throws {ClusterError} failed-precondition, naming the label and the managers to upgrade.
+ * Checks that all managers are new enough for the labels that are added or changed. Unchanged labels are always
+ * accepted.
+ * @throws {ClusterError} `failed-precondition`, naming the label and the managers to upgrade.
  */
 export function requireLabels(view: ClusterView, labels: Labels = {}, before: Labels = {}): void {
   for (const [label, level] of Object.entries(LEVELS)) {

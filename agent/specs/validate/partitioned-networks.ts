@@ -11,12 +11,12 @@ import { nodeName } from "../request/lookup.ts";
 
 export type PartitionedNetwork = { id: NetworkId; name: string; seen: string; fix: string };
 
-/** Returns the partitioned networks. Skips the scan of all tasks if no node is behind NAT. */
+/** Returns the encrypted networks that have running tasks on different sides of a NAT. */
 export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
   const found: PartitionedNetwork[] = [];
   if (!view.nodes().some(({ description }) => description?.behind)) return found;
   const encrypted = view.networks().filter(isEncrypted);
-  /** For each network, one node from each side of a NAT that runs tasks on it. */
+  /** For each network, maps each side of a NAT to one node on that side that runs a task on the network. */
   const sides = new Map(encrypted.map(({ id }) => [id, new Map<string, NodeObject>()]));
   for (const task of view.tasks()) {
     if (task.status.state !== "running" || task.nodeId === undefined) continue;

@@ -40,7 +40,8 @@ export function nextRun(
     (spec.TaskTemplate.ForceUpdate ?? 0) !== (service.spec.TaskTemplate.ForceUpdate ?? 0);
   const { iteration } = service.jobStatus ?? { iteration: 0 };
   if (isScheduled(spec) && !isForced) {
-    // A changed schedule starts now, so that its earlier run times do not count as missed.
+    // If the schedule has changed, reset the last execution time to now, so that the new schedule's past run times do
+    // not count as missed.
     if (isSameSchedule(spec, service.spec)) return {};
     return { jobStatus: { iteration, lastExecutionAtMs: nowMs } };
   }
@@ -69,8 +70,9 @@ export function updateAction(
 }
 
 /**
- * Returns the version to use for the update. The client's version is accepted if the spec has not changed since.
- * @throws {ClusterError} version-conflict
+ * Checks the version that a client sent with an update, and returns the service's current version. An outdated version
+ * is accepted if the service's spec has not changed since that version.
+ * @throws {ClusterError} `version-conflict` otherwise.
  */
 export function seenVersion(service: Service, version: number): number {
   if (version >= service.specVersion && version <= service.version) return service.version;
@@ -82,8 +84,9 @@ export function sealedAuth(vault: Vault, auth: string | undefined): string | und
 }
 
 /**
- * Returns the stored encrypted credentials if they equal `given`. Encrypting them again would produce different
- * ciphertext, and every `stack deploy` would then replace the tasks that are still pulling.
+ * Returns the service's stored, encrypted registry credentials if they decrypt to `given`. Encrypting `given` again
+ * would produce different ciphertext and so change the spec, and every `stack deploy` would then replace the tasks that
+ * are still pulling.
  */
 export function sameAuth(
   vault: Vault,
@@ -96,7 +99,7 @@ export function sameAuth(
     const opened = canonicalRegistryAuth(openRegistryAuth(vault, stored));
     return opened === canonicalRegistryAuth(given) ? stored : undefined;
   } catch (error) {
-    // The stored credentials use a key that is not available, so the caller encrypts the new credentials instead.
+    // The key for the stored credentials is not available. The caller then encrypts the new credentials instead.
     if (error instanceof ClusterError) return undefined;
     throw error;
   }
@@ -110,7 +113,8 @@ export function withAuth(spec: ServiceSpec, auth: string | undefined): ServiceSp
 }
 
 /**
- * Returns the stored credentials to keep in an update. Clients cannot resend them, because the API never returns them.
+ * Returns the stored registry credentials that an update should keep. Clients cannot resend them, because the API never
+ * returns them.
  */
 export function keptAuth(service: Service, from: string): string | undefined {
   const authOf = (spec: ServiceSpec) => spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;

@@ -45,7 +45,8 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
 export function droppedFieldWarnings({ TaskTemplate, Networks }: ParsedServiceSpec): string[] {
   const { Runtime, Resources, LogDriver, Networks: attachments = [] } = TaskTemplate;
   if (Runtime !== "plugin") {
-    // Clients that support old engines send the same list in both places.
+    // Clients that support old engines send the same list in `Networks` and `TaskTemplate.Networks`, so warn only about
+    // networks that are missing from the latter.
     const isDropped = (Networks ?? []).some(
       ({ Target }) => attachments.length > 0 && attachments.every((one) => one.Target !== Target),
     );
@@ -101,7 +102,9 @@ function hostsWarning(line: string): string | undefined {
   return `Hosts entry "${line}" has no effect: write it as "<address> <name>"`;
 }
 
-/** Warns if the restart delays alone exceed the window in which attempts are counted. */
+/**
+ * Warns if MaxAttempts can never be reached, because the delays between that many restarts exceed the restart window.
+ */
 function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
   const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};
   const windowMs = Window / NS_PER_MS;
@@ -121,7 +124,10 @@ function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
   return `no node has ${limitNano / 1e9} CPUs (the largest has ${most / 1e9}), so every Docker Engine will reject this CPU limit`;
 }
 
-/** Warns if the start interval has no start period, or if older engines would silently ignore it. */
+/**
+ * Warns if a health check has a start interval but no start period, or if some nodes' engines would silently ignore the
+ * start interval.
+ */
 function startIntervalWarning(view: ClusterView, startPeriod = 0): string | undefined {
   if (startPeriod === 0) {
     return "the healthcheck's start interval has no effect without a start period: set one (--health-start-period)";

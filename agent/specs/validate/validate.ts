@@ -1,6 +1,7 @@
 /**
  * Validates service specs with Swarm's error messages, so that mistakes fail the API request instead of leaving tasks
- * pending. The checks use a snapshot of the state, so the state machine checks names and references again.
+ * pending. The state may change after these checks, so the Raft state machine checks names and references again when it
+ * applies the change.
  *
  * Source: SwarmKit manager/controlapi/service.go, common.go; moby daemon/cluster/services.go, convert/service.go.
  */
@@ -138,8 +139,8 @@ function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
 }
 
 /**
- * Fills in the mode's counts, which clients read without a nil check. Source of the defaults: moby
- * daemon/cluster/convert/service.go.
+ * Fills in the mode's default counts, such as Replicas, because Go clients read them without a nil check. Source of the
+ * defaults: moby daemon/cluster/convert/service.go.
  */
 function storedMode(mode: ParsedServiceSpec["Mode"]): ServiceSpec["Mode"] {
   if (mode.Global) return { Global: {} };
@@ -254,7 +255,7 @@ function validateContainer(container: ContainerSpec): void {
   for (const mount of container.Mounts ?? []) {
     const target = textOf(mount, "Target");
     if (target === "") refuse("ContainerSpec: mount target must be provided");
-    // This catches identical strings. startProblem() catches different spellings of the same path.
+    // This check catches identical targets. startProblem() catches different spellings of the same path.
     if (targets.has(target)) refuse(`ContainerSpec: duplicate mount point: ${target}`);
     targets.add(target);
     validateMount(mount, target);
@@ -308,7 +309,7 @@ function validateFileReferences(kind: "secret" | "config", references: Record<st
   for (const reference of references) {
     const name = textOf(reference, nameField);
     if (!reference[idField] || !name) refuse(`malformed ${kind} reference`);
-    // Runtime configs are not mounted; a credential spec reads them.
+    // A config with `Runtime` needs no target file, because it is read by a credential spec instead of being mounted.
     if (kind === "config") {
       if (reference["Runtime"] && reference["File"]) {
         throw new ClusterError(
@@ -394,8 +395,8 @@ function validateDependencies(
 }
 
 /**
- * Returns the specs of all other services, for name conflict checks. Includes the previous spec of a service with
- * pinned slots, because an automatic rollback could restore it.
+ * Returns the specs of all other services, for name conflict checks. For a stateful service (one that has `slots`), the
+ * previous spec is included too, because an automatic rollback could restore it.
  */
 function otherServiceSpecs(view: ClusterView, ownId: string | undefined): ServiceSpec[] {
   return view.services().flatMap(({ id, spec, previousSpec, slots }) => {

@@ -1,6 +1,7 @@
 /**
- * Converts Compose files to a stack model: parse, interpolate variables, expand short syntax, merge, and build the
- * specs. It does no I/O: the CLI reads the files, and agent/stacks/plan.ts checks the model against the cluster.
+ * Converts Compose files to a stack model (the specs of the stack's services, networks, secrets and configs). The steps
+ * are: parse, interpolate variables, expand short syntax, merge, and build the specs. This module does no I/O: the CLI
+ * reads the files, and agent/stacks/plan.ts checks the result against the cluster.
  */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { canonicalFile } from "./canonical.ts";
@@ -160,7 +161,8 @@ function readSection(
 ): Map<string, Declared> {
   const found = new Map<string, Declared>();
   for (const [key, node] of sectionOf(report, file, section)?.entries ?? []) {
-    // Only warn about these keys on an external network: `docker stack deploy` ignores them, and many files have them.
+    // On an external network these keys cause only a warning, because `docker stack deploy` ignores them and many
+    // existing files have them.
     const ignored = section === "networks" ? ["driver", "driver_opts", "ipam"] : [];
     const declared = readDeclared(report, { stack, key, ignored }, node);
     if (declared.map) checkKeys(report, section.slice(0, -1), declared.map);

@@ -17,7 +17,10 @@ export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
   /** The total size of the env_file and label_file contents read so far. */
   namedFiles: { bytes: number };
   declared(section: "networks" | "volumes", key: string): Declared | undefined;
-  /** Returns the full name of a secret or config. An external secret or config is also recorded as required. */
+  /**
+   * Returns the cluster-wide name of the secret or config with this key. If it is external, also records that it must
+   * exist before the stack is deployed.
+   */
   dataName(section: "secrets" | "configs", key: string): string | undefined;
 };
 

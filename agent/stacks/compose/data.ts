@@ -63,7 +63,10 @@ export function readData(
   return { names, models };
 }
 
-/** Appends the digest to the name. If the name must be truncated to fit, the digest also covers the original name. */
+/**
+ * Appends a digest of the data to the name. If the name must be truncated to fit, the full name is hashed with the
+ * data, so that truncated names stay distinct.
+ */
 function digestName(name: string, data: Buffer, templating: string | undefined): string {
   const room = NAME_LENGTH_MAX - DIGEST_LENGTH - 1;
   if (name.length <= room || name.length > NAME_LENGTH_MAX) {

@@ -23,7 +23,8 @@ const WORDS = Object.keys(CONDITIONS) as (keyof typeof CONDITIONS)[];
 const RESTARTS = "ignored: a service is not restarted when its dependencies are updated";
 
 /**
- * Returns the depends-on label, or no labels if there are no dependencies. `services` is the file's services section.
+ * Returns the `shoal.depends-on` label for a service, or an empty object if the service has no dependencies. `services`
+ * is the Compose file's `services` section.
  */
 export function dependsOnLabel(
   report: Report,
@@ -50,7 +51,10 @@ export function dependsOnLabel(
   return dependencies.length > 0 ? { [DEPENDS_ON_LABEL]: dependsOnText(dependencies) } : {};
 }
 
-/** Reports dependencies that could never be satisfied, such as cycles. `specs` are the converted `services`. */
+/**
+ * Reports dependencies that could never be satisfied, such as cycles. `specs` are the service specs built from the
+ * `services` section.
+ */
 export function checkStartOrder(
   report: Report,
   stack: string,

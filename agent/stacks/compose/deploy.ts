@@ -23,7 +23,10 @@ import { type Report, reportInvalidValue } from "./report.ts";
 const MODES = ["replicated", "global", "replicated-job", "global-job"] as const;
 const CONDITIONS = ["none", "on-failure", "any"] as const;
 
-/** Reads the map at the last segment of `path` and checks its keys. Returns `undefined` if it is absent. */
+/**
+ * Reads the child of `parent` named by the last segment of the dotted `path`, and reports its unsupported keys. Returns
+ * `undefined` if the child is absent.
+ */
 function section(report: Report, parent: Node | undefined, path: string): Mapping | undefined {
   const map = readMap(report, child(parent, path.slice(path.lastIndexOf(".") + 1)));
   if (map) checkKeys(report, path, map);

@@ -82,7 +82,10 @@ type Expansion = {
   env: Readonly<Record<string, string>>;
   unset: Set<string>;
   lengthMax: number;
-  /** Set inside a default value, where a password hash (`$2y$05$…`) is kept literally, as in the Docker CLI. */
+  /**
+   * True while expanding the default in `${NAME:-default}`. As in the Docker CLI, a password hash such as `$2y$05$…` is
+   * kept literally there.
+   */
   isDefault?: true;
 };
 

@@ -29,7 +29,10 @@ const REPLACED = new Set([
 /** Sections whose keys are user-defined names. */
 const NAMED = new Set(["services", "networks", "volumes", "secrets", "configs"]);
 const NAMED_WITHIN = new Set(["services.*.networks", "services.*.ulimits"]);
-/** An override that adds this key discards the earlier definition, whose settings apply only to created resources. */
+/**
+ * If a later Compose file adds this key to a resource, the earlier definition is discarded, because its settings do not
+ * apply to an external resource.
+ */
 const EXTERNAL_KEY = "external";
 
 /** Merges one or more files returned by canonicalFile(). */
@@ -45,7 +48,7 @@ function mergeNodes(base: Node, over: Node, path: string): Node {
   if (over.tag === "override" || REPLACED.has(path)) return over;
   if (base.kind === "map" && over.kind === "map") return mergeMaps(base, over, path);
   if (base.kind === "list" && over.kind === "list") return mergeLists(base, over, path);
-  // An empty value, such as a bare `web:`, keeps the earlier map.
+  // An empty value in the later file, such as a bare `web:`, keeps the map from the earlier file.
   const saysNothing = over.kind === "scalar" && over.value === null && base.kind === "map";
   return saysNothing ? base : over;
 }

@@ -30,7 +30,7 @@ export type DataModel = {
   Name: string;
   Labels: Record<string, string>;
   Templating?: { Name: string };
-  /** Encoded as base64. */
+  /** The contents, encoded as base64. */
   Data: string;
 };
 
@@ -52,7 +52,7 @@ export type ComposeFile = { name: string; text: string };
 
 export type ComposeInput = {
   stack: string;
-  /** Later files override earlier files. */
+  /** The Compose files, in merge order: later files override earlier files. */
   files: ComposeFile[];
   /** Variables for interpolation. Relative bind mount sources are resolved against `PWD`, and `~` expands to `HOME`. */
   env: Record<string, string>;

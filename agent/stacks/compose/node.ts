@@ -24,7 +24,7 @@ export type List = Common & { kind: "list"; items: Node[] };
 export type Mapping = Common & { kind: "map"; entries: Map<string, Node> };
 export type Node = Scalar | List | Mapping;
 
-/** Creates a string node at the position of `like`. */
+/** Creates a string node with the same source position as the node `like`. */
 export function textNode(like: Node, text: string, path = like.path): Scalar {
   return { kind: "scalar", value: text, text, at: like.at, path };
 }
@@ -41,7 +41,7 @@ export function mapNode(like: Node, entries: Iterable<[string, Node]>): Mapping 
   return { ...placeOf(like), kind: "map", entries: new Map(entries) };
 }
 
-/** Creates a map of strings at the position of `like`, omitting undefined fields. */
+/** Creates a map node of strings with the same source position as the node `like`. Undefined fields are omitted. */
 export function textsNode(like: Node, fields: Record<string, string | undefined>): Mapping {
   const given = Object.entries(fields).filter((field) => field[1] !== undefined);
   return mapNode(

@@ -29,7 +29,10 @@ type Read = (report: Report, node: Node) => unknown;
 
 const RATE_MAX = Number.MAX_SAFE_INTEGER;
 const whole: Read = (report, node) => readInteger(report, node, { min: -1_000, max: RATE_MAX });
-/** Periodic pull policies. They need no option, because by default the registry is checked for every new task. */
+/**
+ * Matches the periodic values of `pull_policy`. They are accepted without effect, because by default the registry is
+ * checked for every new task.
+ */
 const REFRESH_POLICY = /^(?:daily|weekly|refresh|every_(?:\d+[wdhms])+)$/;
 
 const PULL_POLICIES: Readonly<Record<string, string>> = {
@@ -73,7 +76,7 @@ const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   volumes_from: ["VolumesFrom", readVolumesFrom],
 };
 
-/** Options that were derived while reading volumes, networks and resources. */
+/** Container options that were collected while reading the service's volumes, networks and resources. */
 export type FoundOptions = {
   binds: string[];
   addresses: Record<string, string>;

@@ -32,7 +32,7 @@ type Parsing = {
   placeOf(offset: number | undefined): SourcePosition;
   nodeCount: number;
   textLength: number;
-  /** Set once a limit is exceeded, so that the error is reported once and parsing stops. */
+  /** True once a size limit has been exceeded, so that the error is reported only once and parsing stops. */
   isTooLarge: boolean;
 };
 
@@ -301,7 +301,10 @@ function rangeOf(given: unknown): number | undefined {
   return Array.isArray(range) && typeof range[0] === "number" ? range[0] : undefined;
 }
 
-/** Returns a key as a string, or `undefined` for a map or list, whose aliases could expand without limit. */
+/**
+ * Returns a YAML key as a string. Returns `undefined` if the key is a map or a list, because converting such a key
+ * could expand aliases without limit.
+ */
 function keyText({ targets }: Parsing, given: unknown): string | undefined {
   const key = isAlias(given) ? targets.get(given) : given;
   if (!isScalar(key)) return undefined;

@@ -14,10 +14,11 @@ export type Report = {
   files: string[];
   problems: { at: SourcePosition | undefined; text: string }[];
   /**
-   * Unusual whitespace in files that parsed. It is reported only together with other problems, as their likely cause.
+   * Unusual whitespace, such as non-breaking spaces, found in files that are still valid YAML. It is reported only if
+   * there are other problems, as their likely cause.
    */
   unusualWhitespace: { at: SourcePosition; text: string }[];
-  /** A set, so that a warning is not repeated when the same value is read twice. */
+  /** The warning messages. This is a set, so that a warning is not repeated when the same value is read twice. */
   warnings: Set<string>;
 };
 

@@ -142,7 +142,8 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
     Dir: text("working_dir"),
     User: text("user"),
     Groups: nonEmpty(readTexts(report, at("group_add"))),
-    // The Docker CLI sends this empty object. Matching it avoids restarting the tasks of a stack that the CLI deployed.
+    // `docker stack deploy` sends this empty object. Sending it too avoids restarting the tasks when shoal redeploys a
+    // stack that the Docker CLI deployed.
     Privileges: {},
     Init: readBoolean(report, at("init")),
     StopSignal: text("stop_signal"),
@@ -173,7 +174,7 @@ function readInvocation(report: Report, service: Mapping) {
   const entrypoint = readCommand(report, child(service, "entrypoint"));
   const commandNode = child(service, "command");
   const command = readCommand(report, commandNode);
-  // The engine drops the image's default command only when it is given an entrypoint.
+  // Warn about an empty command, because the engine ignores the image's default command only if an entrypoint is set.
   if (commandNode && command?.length === 0 && !entrypoint?.length) {
     warn(
       report,
@@ -264,7 +265,7 @@ function readCapabilities(report: Report, service: Mapping): { add: string[]; dr
     return names.includes(ALL_CAPABILITIES) ? [ALL_CAPABILITIES] : [...new Set(names)].sort();
   };
   const add = read("cap_add");
-  // A capability that is in both lists is added.
+  // If a capability is in both cap_add and cap_drop, cap_add wins.
   return { add, drop: read("cap_drop").filter((name) => !add.includes(name)) };
 }
 

@@ -1,8 +1,8 @@
 /** Splits a command string into arguments with shell quoting rules, without any expansion. */
 
 /**
- * Returns `undefined` for an unclosed quote or a trailing backslash. A `#` at the start of a word begins a comment.
- * Source: google/shlex, which Docker uses.
+ * Splits a command into words. Returns `undefined` for an unclosed quote or a trailing backslash. A `#` at the start of
+ * a word begins a comment. Source: google/shlex, which Docker uses.
  */
 export function splitWords(text: string): string[] | undefined {
   const words: string[] = [];

@@ -57,7 +57,8 @@ type Field = [string, string | Record<string, string>];
 function optionFields(option: string, isBind: boolean): Field[] | undefined {
   if (option === "ro") return [["read_only", "true"]];
   if (option === "rw") return [];
-  // These options apply only to Docker Desktop, and the Docker CLI also drops them from the short syntax.
+  // Ignore the consistency options (`cached` and so on). They apply only to Docker Desktop, and the Docker CLI drops
+  // them too.
   if (CONSISTENCIES.includes(option)) return [];
   if (option === "nocopy") return isBind ? [] : [["volume", { nocopy: "true" }]];
   if (/^z$/i.test(option)) return isBind ? [["bind", { selinux: option }]] : [];

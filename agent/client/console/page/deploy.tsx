@@ -1,5 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The page that deploys a stack from a Compose file. It shows the plan first and then applies exactly that plan. */
+/**
+ * The page that deploys a stack from a Compose file. It previews the changes first, and then applies exactly those
+ * changes.
+ */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { DeployPlan, StackFile, StackForm } from "../messages.ts";
@@ -8,7 +11,7 @@ import { ask } from "./store.ts";
 
 const LINES = 16;
 
-/** `name` is an existing stack, or empty for a new stack. */
+/** Renders the deployment form. `name` is the stack to edit, or empty for a new stack. */
 export function DeployPage({ name }: { name: string }) {
   return name === "" ? <Deploy name="" file="" /> : <Redeploy name={name} />;
 }
@@ -25,7 +28,9 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
   const [variables, setVariables] = useState("");
   const [plan, setPlan] = useState<DeployPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
-  /** Every edit discards the plan, so that a displayed plan always matches the form. */
+  /**
+   * Returns an input handler. Every edit discards the previewed changes, so that the preview always matches the form.
+   */
   const change = (set: (value: string) => void) => (event: Event) => {
     set((event.target as HTMLTextAreaElement).value);
     setPlan(undefined);

@@ -1,5 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Event lists for the cluster or one object, and the changes since a given time with rollback buttons. */
+/**
+ * Components that list the events of the cluster or of one object, and the changes since a given time, with rollback
+ * buttons.
+ */
 import { useState } from "hono/jsx/dom";
 import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../event-log/entry.ts";
 import { resolveTimeOfDay } from "../../../specs/parse-time.ts";
@@ -13,11 +16,14 @@ const FEW = 10;
 const OBJECTS_SHOWN = 50;
 const DAY_MS = 86_400_000;
 const AGAIN_MS = 5_000;
-/** Object types whose events count as changes, whether made by a user or by the managers. */
+/** The object types whose events appear in the "Changes only" list, whether a user or the managers caused them. */
 const MADE = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
 const LOOKS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
 
-/** `until` is the end of the time range; absent means now. */
+/**
+ * Selects events. `about` names one object, or is empty for all. `until` is the end of the time range, by default now.
+ * The events are reloaded whenever `state` changes.
+ */
 type EventQuery = { about: string; since: string; until?: number; state: string };
 
 function useEvents({ about, since, until, state }: EventQuery): {
@@ -26,7 +32,7 @@ function useEvents({ about, since, until, state }: EventQuery): {
 } {
   const end = until === undefined ? "" : `&until=${until / 1_000}`;
   const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
-  // Poll as well: a change that is reverted at once leaves the state the same but still adds events.
+  // Also reload on a timer: a change that is reverted immediately adds events without changing `state`.
   const turn = useTicks(AGAIN_MS);
   const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${turn}`);
   // After an invalid query, show its error instead of the previous query's events.
@@ -50,7 +56,10 @@ export function Events({ since = "", ...wish }: Omit<EventQuery, "since"> & { si
   );
 }
 
-/** `slot` lists the names under which the task appears in events. `node` is absent until it is scheduled. */
+/**
+ * Selects a task's events. `slot` lists the names under which the task appears in events, such as `web.2`. `node` is
+ * undefined until the task is scheduled.
+ */
 type TaskEventQuery = { slot: readonly string[]; service: string; node: string | undefined };
 
 /** Lists the events of a task's slot, its service and its node. */
@@ -99,7 +108,10 @@ function EntryList({
   );
 }
 
-/** Looks up the name of a node, which is not yet known in its join event. */
+/**
+ * Returns the name to show for an event's object. A node's join event has no hostname yet, so the current name is
+ * looked up.
+ */
 function nameOf({ type, id, name }: Pick<EventLogEntry, "type" | "id" | "name">): string {
   const isUnnamed = type === "node" && (name === "" || name === id);
   return (isUnnamed ? store.nodes.get(id)?.name : name) ?? id;
@@ -107,7 +119,7 @@ function nameOf({ type, id, name }: Pick<EventLogEntry, "type" | "id" | "name">)
 
 export function EventsPage({ state }: { state: string }) {
   const [since, setSince] = useState("");
-  // Apply on blur or Enter only, because a half-typed time is wrong or invalid.
+  // Apply the typed time only on blur or Enter, because a half-typed time is wrong or invalid.
   const take = (event: Event) => setSince((event.target as HTMLInputElement).value);
   const [isChanges, setChanges] = useState(false);
   const { atMs } = store;

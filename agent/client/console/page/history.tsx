@@ -20,7 +20,7 @@ const NAMES: Record<string, string> = {
   role: "Role",
 };
 
-/** `kind` is the type of the page whose history is shown. */
+/** Shows a page as it was at the time `atMs`. `kind` is the page's type, such as `hosts` or `service`. */
 export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
   const { answer, problem } = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`, "");
   if (!answer) return <p class="quiet">{problem || "Loading the event log…"}</p>;
@@ -198,7 +198,10 @@ function valueOf(name: string, facts: HistoricalObject["was"]): string | undefin
   return name === "image" ? value?.replace(/@sha256:[0-9a-f]+$/, "") : value;
 }
 
-/** Describes the changes since then, such as `now 5 desired, nginx:2`. Empty if there are none. */
+/**
+ * Describes how the object has changed between the selected time (`was`) and now (`is`), such as `now 5 desired,
+ * nginx:2`. Returns an empty string if it is unchanged.
+ */
 function sinceText({ was, is }: HistoricalObject): string {
   if (!is) return "removed since";
   const others = Object.keys(NAMES)

@@ -24,7 +24,9 @@ function onlyHere(tasks: readonly OverviewTask[]): string[] {
   });
 }
 
-/** Returns warnings for a drain, because local volumes stay on their host. */
+/**
+ * Returns the warnings to show before draining a host: tasks with local volumes cannot take their data to another host.
+ */
 function dataHere(tasks: readonly OverviewTask[]): string[] {
   const services = [...new Set(tasks.map(({ serviceId }) => serviceId))].flatMap(
     (id) => store.services.get(id) ?? [],

@@ -14,7 +14,7 @@ export const NAMED_MAX = 100;
 
 const USE_PERIOD_MS = 5_000;
 const LEGEND = "A stronger colour means higher CPU or memory usage.";
-/** Number of colour shades. */
+/** The number of colour shades that indicate a host's load. */
 const STEPS = 5;
 
 type Load = { cpu: number; memory: number; text: string; step: number };
@@ -60,7 +60,7 @@ export function HostsPage() {
   );
   const isSmall = nodes.length > NAMED_MAX;
   const { answer, problem } = useEvery<ClusterUsage>("use", USE_PERIOD_MS);
-  // The page renders on every cluster change, but usage changes only every few seconds.
+  // Memoized, because the page is rendered on every cluster change, but usage changes only every few seconds.
   const loads = useMemo(() => loadsOf(answer?.nodes ?? []), [answer]);
   return (
     <section>

@@ -26,7 +26,7 @@ const PAGES = [
   { at: "network", name: "Network" },
 ] as const;
 
-/** Returns a value that changes every ten seconds, to reload data that is not part of the live updates. */
+/** Returns a value that changes every ten seconds. Components use it to reload data that the server does not push. */
 function tenSeconds(): string {
   return String(Math.floor(Date.now() / 10_000));
 }

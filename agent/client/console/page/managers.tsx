@@ -9,7 +9,7 @@ import { store } from "./store.ts";
 /** Warn this long before the API certificate expires, because it is not renewed automatically. */
 const END_NEAR_MS = 30 * 86_400_000;
 
-/** Reloads whenever `state` changes. */
+/** Shows the managers. Their details are reloaded whenever `state` changes. */
 export function ManagersPage({ state }: { state: string }) {
   const { answer, problem } = useResponse<ManagersResponse>("managers", state);
   const { cluster } = store;

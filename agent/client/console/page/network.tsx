@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The network page: connections to published ports, free addresses, and the network doctor. */
+/** The network page: connections to published ports, free addresses, and the network diagnostics. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../core/errors.ts";
 import type { NetFinding, NetReport } from "../../../../net/rpc/methods.ts";
@@ -12,10 +12,12 @@ import { ask, store, taskName } from "./store.ts";
 const PORTS_SHOWN = 100;
 const HOSTS_SHOWN = 12;
 const NETWORKS_SHOWN = 100;
-/** Fraction of used addresses that raises a warning. `shoal net doctor` uses the same threshold. */
+/**
+ * A warning is shown when this fraction of a network's addresses is in use. `shoal net doctor` uses the same threshold.
+ */
 const FULL = 0.8;
 
-/** Reloads whenever `state` changes. */
+/** Shows the network page. Its data is reloaded whenever `state` changes. */
 export function NetworkPage({ state }: { state: string }) {
   const { answer, problem } = useResponse<NetworkUsage>("net/use", state);
   const silent = answer?.nodes.filter((node) => node.problem !== undefined) ?? [];
@@ -122,7 +124,7 @@ const SEVERITIES: Record<NetFinding["severity"], Severity> = {
   ok: "good",
 };
 
-/** Runs `shoal net doctor` on demand, because it takes several seconds. */
+/** Runs the checks of `shoal net doctor` when the user clicks a button, because they take several seconds. */
 function Doctor() {
   const [report, setReport] = useState<NetReport | undefined>(undefined);
   const [isLooking, setLooking] = useState(false);

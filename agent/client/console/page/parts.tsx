@@ -16,11 +16,11 @@ import { ask } from "./store.ts";
 
 const access = ACCESSES.find((one) => one === document.documentElement.dataset["access"]) ?? "look";
 
-/** Explains why some buttons are hidden. Empty for an admin. */
+/** A note that tells the user their role, which explains why some buttons are hidden. Empty for an admin. */
 export const accessText =
   access === "all" ? "" : `Your role is ${roleName(access)}: you can ${ROLE_DESCRIPTIONS[access]}.`;
 
-/** Decides whether to show a control. The cluster still enforces the role. */
+/** Returns true if the user has at least the `needed` role. This only hides controls; the cluster enforces the role. */
 export function may(needed: Access): boolean {
   return isAtLeast(access, needed);
 }
@@ -162,7 +162,10 @@ export function PlanLines({ lines }: { lines: readonly string[] }) {
   );
 }
 
-/** Fetches `path` from the console's server, and again whenever `state` changes. `problem` is the error message. */
+/**
+ * Fetches `path` from the console's server, and fetches it again whenever `state` changes. Returns the response as
+ * `answer`, or an error message as `problem`.
+ */
 export function useResponse<T>(path: string, state: string): { answer?: T; problem: string } {
   const [found, setFound] = useState<{ answer?: T; problem: string }>({ problem: "" });
   useLayoutEffect(() => {

@@ -3,7 +3,7 @@
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { may } from "./parts.tsx";
 
-/** A separate bundle, which the browser loads on demand. */
+/** The terminal emulator is a separate bundle, which the browser loads when the first shell is opened. */
 const TERMINAL = "./terminal.js";
 
 export function Shell({ container }: { container: string }) {

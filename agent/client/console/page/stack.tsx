@@ -26,7 +26,7 @@ export function StackPage({ name }: { name: string }) {
   );
 }
 
-/** Reloads whenever `state` changes. */
+/** Lists the stack's revisions, and reloads them whenever `state` changes. */
 function Revisions({ name, state }: { name: string; state: string }) {
   const { answer, problem } = useResponse<StackRevisions>(
     `stacks/${encodeURIComponent(name)}`,

@@ -2,10 +2,10 @@
 import { type ClusterCopyState, emptyClusterState, applyUpdate } from "../cluster-state.ts";
 import type { Update } from "../messages.ts";
 
-/** `isReady` becomes true with the first update. */
+/** The cluster state shown by all pages. `isReady` becomes true when the first update arrives from the server. */
 export const store: ClusterCopyState & {
   isReady: boolean;
-  /** The earlier time that pages display. Absent means the present. */
+  /** The past time that the user has selected on the timeline. If absent, the pages show the current state. */
   atMs?: number;
 } = { ...emptyClusterState(), isReady: false };
 
@@ -18,7 +18,7 @@ export function travelTo(atMs: number | undefined): void {
   redraw();
 }
 
-/** Returns a task's name, such as `web.2`. Recently failed tasks are found too. */
+/** Returns a task's name, such as `web.2`. Searches both the current tasks and the services' recently failed tasks. */
 export function taskName(id: string): string {
   const known = store.tasks.get(id)?.name;
   if (known !== undefined) return known;

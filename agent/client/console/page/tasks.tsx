@@ -14,7 +14,7 @@ import { Why } from "./why.tsx";
 
 const LOG_LINES = 200;
 
-/** `isOfHost` hides the host column. `uses` holds the resource usage of the tasks that reported it. */
+/** Lists tasks. `uses` holds their resource usage, where known. If `isOfHost` is true, the host column is hidden. */
 export function TaskList({
   tasks,
   uses = [],

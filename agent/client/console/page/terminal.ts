@@ -1,4 +1,7 @@
-/** The browser terminal. It is loaded when the first shell opens, because it is larger than the rest of the console. */
+/**
+ * The browser's terminal emulator. It is larger than the rest of the console, so it is loaded only when a shell is
+ * opened.
+ */
 import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 

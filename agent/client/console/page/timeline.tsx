@@ -22,7 +22,7 @@ const HEIGHT = 30;
 const SETTLED_MS = 250;
 const BAD = /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback)/;
 
-/** Reloads whenever `state` changes. */
+/** Shows the timeline. Its events are reloaded whenever `state` changes. */
 export function Timeline({ state }: { state: string }) {
   const [wishedMs, setWishedMs] = useState<number | undefined>(undefined);
   const chosenMs = store.atMs;
@@ -32,21 +32,24 @@ export function Timeline({ state }: { state: string }) {
     `journal?about=&since=${since}`,
     state,
   );
-  // Use the shortest range if the cluster is younger than it.
+  // Default to the shortest time range if the oldest event falls within it, as in a new cluster.
   const isYoung = endMs - (answer?.entries[0]?.atMs ?? 0) < SPANS[0].ms;
   const spanMs = wishedMs ?? (isYoung ? SPANS[0] : SPANS[1]).ms;
   const startMs = endMs - spanMs;
   const stepMs = spanMs / STEPS;
   const [draggedMs, setDraggedMs] = useState<number | undefined>(undefined);
-  /** Set while the slider is being dragged. A ref, because it must be current before the next render. */
+  /**
+   * The debounce timer, which is set while the slider is being dragged. It is a ref instead of state, because its value
+   * is needed before the next render.
+   */
   const settling = useRef<ReturnType<typeof setTimeout>>(null);
   const shownMs = draggedMs ?? chosenMs;
   const stepOf = (atMs: number) => Math.max(0, Math.round((atMs - startMs) / stepMs));
   const knob = useRef<HTMLInputElement>(null);
-  // Leave the slider alone during a drag: a late render would undo the last movement.
+  // Move the slider to the selected time, except during a drag, when a late render would undo the user's last movement.
   useLayoutEffect(() => {
     if (!knob.current || settling.current) return;
-    // Read the store now, since it may have changed since this render.
+    // Read `store.atMs` again, because it may have changed since the component was rendered.
     knob.current.value = String(store.atMs === undefined ? STEPS : stepOf(store.atMs));
   });
   const drag = (event: Event) => {

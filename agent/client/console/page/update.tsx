@@ -1,5 +1,5 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Shows an update in progress batch by batch, with the errors of tasks that are not running. */
+/** Shows the progress of a rolling update, batch by batch, with the errors of tasks that are not running. */
 import { count } from "../cluster-state.ts";
 import type { OverviewBatch, OverviewUpdate } from "../../../specs/overview.ts";
 import { taskSeverity } from "../severity.ts";

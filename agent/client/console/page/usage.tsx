@@ -10,9 +10,9 @@ import { travelTo } from "./store.ts";
 const PERIOD_MS = 5_000;
 const HOUR_MS = 3_600_000;
 const SPAN_MS_MAX = 8 * HOUR_MS;
-/** Shortest time axis. The axis shrinks to fit the data of a host that has just started. */
+/** The shortest time span of a chart. Above this minimum, the time axis shrinks to fit the available data. */
 const SPAN_MS_MIN = HOUR_MS / 2;
-/** Points further apart than this are not joined, because the agent was not running in between. */
+/** Samples that are further apart than this are not joined by a line, because the agent was not running in between. */
 const GAP_MS = 300_000;
 const WIDTH = 240;
 const HEIGHT = 48;
@@ -21,7 +21,7 @@ export function useUsage(kind: "nodes" | "tasks", id: string) {
   return useEvery<UsageResponse>(`use/${kind}/${encodeURIComponent(id)}`, PERIOD_MS);
 }
 
-/** `cpus` and `memoryBytes` are the host's capacity, which is the top of the charts. */
+/** Draws the usage charts. `cpus` and `memoryBytes` are the host's capacity, which sets the top of the y-axis. */
 export function UsageCharts({
   found: { answer, problem },
   cpus,
@@ -93,7 +93,7 @@ function Curve({
   name: string;
   now: number | undefined;
   past: readonly Value[];
-  /** The top of the chart. Defaults to a little above the highest point. */
+  /** The value at the top of the y-axis. Defaults to a little above the highest sample. */
   full?: number;
   text(value: number): string;
   more: string;

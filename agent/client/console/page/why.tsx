@@ -2,7 +2,10 @@
 /** Shows the output of `shoal why` for a service or task. */
 import { useResponse } from "./parts.tsx";
 
-/** The fields of GET /shoal/v1/why that the page does not already show. */
+/**
+ * The fields of the GET /shoal/v1/why response that this component shows. The other fields appear elsewhere on the
+ * page.
+ */
 type Report = {
   summary: string;
   notes: string[];
@@ -14,7 +17,7 @@ type Report = {
 };
 const NODES_MAX = 5;
 
-/** Reloads whenever `state` changes. */
+/** Shows the diagnosis of a service or task, and reloads it whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
   const { answer: report, problem } = useResponse<Report>(`why/${id}`, state);
   if (!report) return <p class="quiet">{problem || "Loading…"}</p>;
