@@ -1,19 +1,19 @@
 /**
- * Answers a DNS question from the name table. Pure.
+ * Answers a DNS question from the index of the cluster's names, without I/O.
  *
- * A client sees only the names on its own networks:
+ * A client can resolve only the names on its own networks. "Listed" tasks have started and pass their health check.
  *
  * - `web`: the service's virtual IP on the client's network, or its listed tasks in dnsrr mode
- * - `tasks.web`: its listed tasks, which are those that have started and pass their health check
+ * - `tasks.web`: the service's listed tasks
  * - `web.1.<id>`: one task, listed or not
- * - `web-1`: the task in that slot of a stateful service, listed or not
- * - an alias: the services that have it; also works with `tasks.` and `-1`
- * - a hostname or short container ID: the listed containers that have it
- * - `<name>.<network>`: any of these, on that network only
+ * - `web-1`: the task in slot 1 of a stateful service, listed or not
+ * - an alias: the services that have the alias; also works with `tasks.` and `-1`
+ * - a hostname or short container ID: the matching listed containers
+ * - `<name>.<network>`: any of the above, on that network only
  *
- * Cluster names have A records, and AAAA records on IPv6 networks. Other types get an empty answer rather than
- * NXDOMAIN, which would make resolvers discard the other type's answer too. An unknown single label may be a host on
- * the LAN, so it is forwarded upstream.
+ * Cluster names have A records, and AAAA records on IPv6 networks. Other record types get an empty answer, because
+ * NXDOMAIN would make resolvers discard the A or AAAA answer too. An unknown name without dots may be a host on the
+ * LAN, so it is forwarded upstream.
  */
 import { formatAddress6, parseAddress6, parseCidr6 } from "../../core/store/cidr6.ts";
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
@@ -38,7 +38,10 @@ export type DnsReply = {
   code: "NOERROR" | "NXDOMAIN";
   records: { name: string; type: "A" | "AAAA" | "PTR"; ttlS: number; data: string }[];
 };
-/** `isBare` marks a single-label name, which gets NXDOMAIN unless an upstream server resolves it. */
+/**
+ * Either a reply, or an instruction to forward the query upstream. `isBare` is true for a name without dots, which gets
+ * NXDOMAIN unless an upstream server resolves it.
+ */
 export type DnsAnswer = DnsReply | { type: "forward"; isBare?: true };
 
 /**
@@ -56,10 +59,12 @@ export function answerQuestion(
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
   const found = findName(networks, name, stackOfTask(table, asker));
   if (!found) {
-    // The root zone (an empty name) is always forwarded: clients query it for NS records.
+    // A "bare" name has no dots. The root zone (an empty name) does not count: clients query it for NS records, so it
+    // is always forwarded.
     const isBare = name !== "" && !name.includes(".");
-    // Names on other overlay networks get NXDOMAIN, so that they do not leak to upstream servers. Hostnames are exempt:
-    // `{{.Node.Hostname}}` must not hide that LAN host from other networks.
+    // A name that exists only on another overlay network gets NXDOMAIN, so that it does not leak to upstream servers.
+    // Container hostnames are still forwarded: a container may be named after its node (`{{.Node.Hostname}}`), and
+    // clients on other networks must still resolve that LAN host.
     const isOurs = isBare && table.ordered.some((network) => network.sources.has(name));
     if (isOurs || /^tasks\.[^.]*$/.test(name)) {
       return { type: "reply", code: "NXDOMAIN", records: [] };
@@ -86,8 +91,8 @@ export function answerQuestion(
 }
 
 /**
- * Returns the networks of the task with this address. For any other client, returns the network whose subnet contains
- * the address.
+ * Returns the overlay networks of the DNS client at address `asker`. For a task, these are all networks that the task
+ * is attached to. For a client that is not a task, it is the network whose subnet contains the address.
  */
 export function networksOfClient(table: NameTable, asker: string): NetworkNames[] {
   const known = networksOfTask(table, asker);

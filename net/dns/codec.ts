@@ -1,5 +1,5 @@
 /**
- * Encodes and decodes DNS messages. Pure.
+ * Encodes and decodes DNS messages. Does no I/O.
  *
  * This is several times faster than a general library, because an answer copies the question's bytes and each record
  * only points to the question's name.
@@ -11,7 +11,10 @@ import type { DnsReply } from "./answer.ts";
 export type DecodedQuery = {
   id: number;
   isRecursionDesired: boolean;
-  /** `type` is a name such as `A`, or `TYPE65`. A dot within a label is given as `\.`. */
+  /**
+   * The queried name and record type. `type` is a mnemonic such as `A`, or `TYPE65` for an unknown type. In `name`, a
+   * dot inside a label is escaped as `\.`.
+   */
   question: { name: string; type: string };
   /** The raw question section: name, type and class. */
   questionBytes: Uint8Array;
@@ -20,7 +23,7 @@ export type DecodedQuery = {
   hasEdns: boolean;
 };
 
-/** Without EDNS an answer has at most this size. Source: RFC 1035 §4.2.1. */
+/** The maximum size of a UDP response to a client that does not use EDNS. Source: RFC 1035 §4.2.1. */
 const UDP_SIZE_BYTES = 512;
 /** The EDNS limit for UDP responses, chosen to fit in one overlay packet. */
 const EDNS_SIZE_BYTES_MAX = 1_232;

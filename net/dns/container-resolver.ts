@@ -1,12 +1,13 @@
 /**
- * Sends a query from inside a container's network namespace, to a server on the container's loopback: the engine's
- * resolver, or a server of the user's. Each query has its own socket, since an open socket keeps a namespace alive.
+ * Sends a DNS query from inside a container's network namespace to a server on the container's loopback interface:
+ * either Docker's embedded resolver or a DNS server that the user runs there. Each query opens its own socket, because
+ * a socket left open would keep the namespace alive.
  */
 import { existsSync } from "node:fs";
 import { inNamespace } from "../mesh/kernel/netlink.ts";
 
 const NAMESPACES_MAX = 4_096;
-/** The engine's resolver waits 4 s for an upstream server before it tries the next. */
+/** Long enough for Docker's embedded resolver, which waits 4 s for each upstream server before it tries the next. */
 const QUERY_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
 
@@ -18,7 +19,10 @@ export type ContainerQuery = {
   query: Uint8Array;
   transport: "udp" | "tcp";
 };
-/** Resolves to undefined if the container is not running or its server does not answer. */
+/**
+ * Sends a DNS query inside a container and resolves to the response. Resolves to undefined if the container is not
+ * running or the server does not respond.
+ */
 export type QueryInContainer = (question: ContainerQuery) => Promise<Uint8Array | undefined>;
 
 /** Returns the path of a container's network namespace, or undefined if it is unknown. Never rejects. */
@@ -27,7 +31,10 @@ export type FindNamespace = (
   container: string,
 ) => Promise<string | undefined>;
 
-/** Caches the namespace paths that `findNamespace` reads from the Docker Engine at `engineSocket`. */
+/**
+ * Returns a function that sends DNS queries inside containers. It looks up each container's network namespace with
+ * `findNamespace` and caches the path.
+ */
 export function createContainerResolver(
   engineSocket: () => string | undefined,
   findNamespace?: FindNamespace,
@@ -44,7 +51,8 @@ export function createContainerResolver(
   };
   const namespaceOf = async (container: string) => {
     const known = await namespaces.get(container);
-    // A restarted container has a new namespace, and the engine removes the old file.
+    // Look the path up again if the file is gone: a restarted container has a new namespace, and Docker removes the old
+    // file.
     return known !== undefined && existsSync(known) ? known : lookUp(container);
   };
   return async (question) => {
@@ -68,7 +76,7 @@ async function exchange(
     const answer = await promise;
     return answer && answer.length >= HEADER_BYTES ? answer : undefined;
   } catch {
-    // The container stopped meanwhile.
+    // The container stopped before its namespace could be entered.
     return undefined;
   } finally {
     clearTimeout(timer);

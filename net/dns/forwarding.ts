@@ -1,4 +1,4 @@
-/** Decides which upstream servers receive a query for a name outside the cluster. Pure. */
+/** Decides which upstream servers receive a query for a name outside the cluster. Does no I/O. */
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
 import {
   type NameTable,
@@ -18,11 +18,17 @@ export type DnsClient = {
   /** The client's overlay networks, in lookup order. */
   networks: NetworkNames[];
   container: PlainContainer | undefined;
-  /** Set if the query comes straight from a redirected container, not through its engine resolver. */
+  /**
+   * Set if the container's resolv.conf points at this DNS server and the query came directly from the container, not
+   * through Docker's embedded resolver.
+   */
   redirect: PlainContainer["redirect"];
 };
 
-/** Describes the sender of a query that arrived at `gateway`. */
+/**
+ * Identifies the client that sent a query from `address` to the bridge gateway `gateway`, and finds its overlay
+ * networks.
+ */
 export function dnsClientAt(
   names: NameTable,
   address: string,
@@ -34,14 +40,16 @@ export function dnsClientAt(
   }
   const own = new Set(container.addresses.flatMap((one) => networksOfClient(names, one)));
   const networks = names.ordered.filter((network) => own.has(network));
-  // At any other gateway the sender is the engine's resolver. Passing the query back to it would loop.
+  // The container's resolv.conf names one gateway. A query that arrives at a different gateway was forwarded by
+  // Docker's embedded resolver, and passing it back to that resolver would create a loop.
   const redirect = container.redirect?.gateway === gateway ? container.redirect : undefined;
   return { address, networks, container, redirect };
 }
 
 /**
- * Reports whether a redirected container's query belongs to its engine resolver: the name of a container on a network
- * of this host, or any name that the cluster does not know. The engine applies the container's own DNS settings.
+ * Returns true if the query should be passed to Docker's embedded resolver in the client's container, which applies the
+ * container's own DNS settings. This applies only to containers whose resolv.conf points at this server, and only to
+ * names of containers on host-local networks and names that the cluster does not know.
  */
 export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAnswer): boolean {
   if (!redirect) return false;
@@ -50,15 +58,15 @@ export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAn
   return answer.type === "forward";
 }
 
-/** The engine's resolver inside the asker's container. */
+/** Returns the address of Docker's embedded resolver inside the client's container, as an upstream server. */
 export function engineResolver({ container }: DnsClient): Resolver[] {
   return container ? [{ address: ENGINE_RESOLVER, port: DNS_PORT, container: container.id }] : [];
 }
 
 /**
- * Returns the DNS servers that the user configured, or undefined to use the host's. A container with only internal
- * networks gets `none` unless it can reach the configured servers itself, because forwarded queries would bypass its
- * isolation.
+ * Returns the upstream DNS servers that the user configured for the client's task, or undefined to use the host's
+ * servers. Returns `none` for a container that has only internal networks and cannot reach any configured server
+ * itself, because forwarding its queries would bypass the network isolation.
  */
 export function allowedResolvers(
   names: NameTable,
@@ -76,7 +84,8 @@ export function allowedResolvers(
     if (!isLoopback(server)) {
       return !isInternal || networks.some((network) => isOn(network, server)) ? [resolver] : [];
     }
-    // A task's container has the task's name. The engine's resolver would send the query back here.
+    // A loopback server must be queried from inside the task's container, which has the same name as the task. Skip
+    // Docker's embedded resolver, because it would send the query back to this server.
     const task = networks.map((network) => ownerOn(names, network, address)).find(Boolean);
     return task === undefined || server === ENGINE_RESOLVER
       ? []

@@ -1,15 +1,15 @@
 /**
- * The mesh thread's client for the DNS thread. Changes are sent in small batches so that the DNS thread can answer
- * queries between them.
+ * Sends DNS name changes from the overlay networking (mesh) thread to the DNS thread. Changes are sent in small batches
+ * so that the DNS thread can answer queries between them.
  */
 import type { MessagePort } from "node:worker_threads";
 import type { NameChange } from "../endpoints/name-table.ts";
 import type { DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 
-/** Items per message. The DNS thread needs about 0.2 ms for a batch. */
+/** The maximum number of changed items in one message. The DNS thread needs about 0.2 ms to apply that many. */
 const BATCH_ITEMS_MAX = 50;
 
-/** The mesh's interface to the DNS server. */
+/** The interface through which the overlay networking thread controls the DNS server thread. */
 export type DnsLink = {
   change(change: NameChange): void;
   /** Sets the addresses to listen on and closes all other listeners. */
@@ -19,7 +19,7 @@ export type DnsLink = {
   close(): void;
 };
 
-/** Creates the client. The DNS thread holds the other end of `port`. */
+/** Creates a client that controls the DNS thread, which holds the other end of `port`. */
 export function createDnsLink(port: MessagePort): DnsLink {
   const waiting = new Map<number, () => void>();
   let syncs = 0;

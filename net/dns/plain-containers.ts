@@ -1,7 +1,8 @@
 /**
- * Tracks the standalone containers (not tasks) on this node that need special DNS handling: those on several overlay
- * networks, and those whose embedded resolver does not forward to this server. The main thread finds them
- * (agent/node/local/container-dns.ts). The list is saved to disk because DNS starts before the engine is queried.
+ * Tracks the standalone containers (not tasks) on this node that need special DNS handling: containers on several
+ * overlay networks, and containers whose embedded Docker resolver does not forward to this server. The main thread
+ * supplies the list (agent/node/local/container-dns.ts). The list is saved to disk, because after a restart the DNS
+ * server runs before the agent has queried the Docker Engine.
  */
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";
@@ -14,17 +15,23 @@ export type PlainContainer = {
   id: string;
   /** The container's IPv4 address on each overlay network. */
   addresses: string[];
-  /** The container is also on a non-internal local network, so it may resolve external names. */
+  /** True if the container is also on a non-internal, host-local network, and so may resolve external names. */
   hasOutsideNetwork: boolean;
-  /** Set if its resolv.conf must name this server, which then passes other names to the engine's resolver. */
+  /**
+   * Set if the container's resolv.conf must point directly at this node's DNS server. The server then passes
+   * non-cluster names on to Docker's embedded resolver.
+   */
   redirect?: {
     resolvConfPath: string;
     gateway: string;
-    /** Lower-case names of the containers on its host-local networks. They take precedence over cluster names. */
+    /**
+     * The lower-case names of the containers that share a host-local network with this container. They take precedence
+     * over cluster names.
+     */
     localNames: string[];
     /**
-     * The embedded resolver still forwards to the gateway of a network that the container has left, so it cannot
-     * resolve external names.
+     * True if Docker's embedded resolver cannot resolve external names, because it still forwards to the gateway of a
+     * network that the container has left.
      */
     isEngineUpstreamGone: boolean;
   };
@@ -32,22 +39,24 @@ export type PlainContainer = {
 
 export type PlainContainersConfig = {
   engineSocket: string;
-  /** The setting `dns` of dockerd, which replaces the host's servers for all containers. */
+  /** The DNS servers from dockerd's `dns` setting. They replace the host's DNS servers for all containers. */
   engineServers: string[];
   containers: PlainContainer[];
 };
 
 export type PlainContainers = {
   at(address: string): PlainContainer | undefined;
-  /** Undefined until the main thread has sent it once. */
+  /** Returns the path of the Docker Engine's socket, or undefined if the main thread has never sent it. */
   engineSocket(): string | undefined;
   engineServers(): readonly string[];
-  /** Replaces the list. Returns the problems, one for each file that could not be written or watched. */
+  /** Replaces the list of containers. Returns an error message for each file that could not be written or watched. */
   set(config: PlainContainersConfig): string[];
   stop(): void;
 };
 
-/** Starts with the list that the previous agent left in `dir`. */
+/**
+ * Creates the list of standalone containers, initialized from the copy that the previous agent process saved in `dir`.
+ */
 export function openPlainContainers(dir: string): PlainContainers {
   const path = join(dir, FILE_NAME);
   let current: PlainContainersConfig | undefined;
@@ -86,7 +95,8 @@ export function openPlainContainers(dir: string): PlainContainers {
   };
 
   const saved = load(path);
-  // Containers may have been removed meanwhile. The main thread sends the list again, and logs the problems then.
+  // Ignore errors here, since saved containers may no longer exist. The main thread soon sends a current list and logs
+  // any errors that remain.
   if (saved) apply(saved);
 
   return {
@@ -112,13 +122,13 @@ export function openPlainContainers(dir: string): PlainContainers {
 
 function load(path: string): PlainContainersConfig | undefined {
   try {
-    // Written by `set` above.
+    // The cast is safe because only `set` above writes this file.
     const config = JSON.parse(readText(path) ?? "") as PlainContainersConfig;
     return config.containers.every(({ addresses }) => Array.isArray(addresses))
       ? config
       : undefined;
   } catch {
-    // Missing or damaged: the main thread sends the list within a second.
+    // The file is missing or corrupt. Start without it: the main thread sends the current list within a second.
     return undefined;
   }
 }

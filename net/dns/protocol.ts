@@ -1,18 +1,24 @@
-/** Messages to the DNS thread, from the main thread and, over a separate port, from the mesh thread. */
+/**
+ * The messages that the DNS thread receives from the main thread and, over a separate port, from the overlay networking
+ * (mesh) thread.
+ */
 import type { PlainContainersConfig } from "./plain-containers.ts";
 import type { DnsCounts, DnsServer } from "./server.ts";
 
-/** Messages from the main thread. `link` may arrive before `init` completes; changes are queued until then. */
+/**
+ * Messages from the main thread. `link` may arrive before `init` has completed, in which case name changes are queued
+ * until the server has started.
+ */
 export type DnsInput =
-  /** The first message. Replies `ready` once the names from the table on disk are being served. */
+  /** The first message. The DNS thread replies `ready` once it serves the names in the endpoint table saved on disk. */
   | {
       type: "init";
       /** The directory that holds the saved endpoint table. */
       dir: string;
-      /** 0 lets the kernel choose, in tests. @default DNS_SERVER_PORT */
+      /** The port to listen on. Tests pass 0 to let the kernel choose. @default DNS_SERVER_PORT */
       port?: number;
     }
-  /** Transfers the port on which the mesh sends `DnsLinkInput`. Replies `done`. */
+  /** Transfers the MessagePort on which the overlay networking thread sends `DnsLinkInput`. The reply is `done`. */
   | { type: "link" }
   /** Replaces the list of standalone containers. Replies `containers-set` once their resolv.conf files are patched. */
   | { type: "containers"; config: PlainContainersConfig }
@@ -26,7 +32,7 @@ export type DnsAnswer =
   | { type: "containers-set"; problems: string[] }
   | { type: "done" };
 
-/** Messages from the mesh thread, applied in order. */
+/** Messages from the overlay networking (mesh) thread to the DNS thread, which applies them in order. */
 export type DnsLinkInput =
   /** A `NameChange` as JSON, which is cheaper to pass between threads than the object. */
   | { type: "names"; text: string }

@@ -37,9 +37,9 @@ export type DnsServer = {
 };
 
 export type DnsServerOptions = {
-  /** 0 lets the kernel choose, in tests. */
+  /** The port to listen on. Tests pass 0 to let the kernel choose. */
   port: number;
-  /** The caller updates this table in place while the server runs. */
+  /** The index of the cluster's DNS names. The caller updates it in place while the server runs. */
   names: NameTable;
   containers?: Pick<PlainContainers, "at" | "engineSocket" | "engineServers">;
   findNamespace?: FindNamespace;
@@ -211,7 +211,8 @@ function createResponder(
         : upstream.ask({ query: bytes, transport, asker: source, chosen });
     if (isForEngine(asker, query.question.name, answer)) {
       counts.forwarded += 1;
-      // The local container of that name may be stopped. The cluster's name then applies again.
+      // If Docker's resolver fails to resolve the name, for example because the local container is stopped, fall back
+      // to the cluster's record of the same name.
       const orCluster = (found: Uint8Array | undefined) =>
         answer.type === "reply" && !isSuccess(found)
           ? encodeAnswer(query, { ...answer, isAuthority: true }, transport)
@@ -224,7 +225,8 @@ function createResponder(
     counts.forwarded += 1;
     const asked = ask(allowedResolvers(names, asker));
     if (!answer.isBare) return orFailure(query, transport, asked);
-    // The name is usually a service that does not exist yet, so do not make the client wait for every upstream timeout.
+    // An unknown name without dots is usually a service that does not exist yet. Answer NXDOMAIN after a short timeout
+    // instead of waiting for every upstream server to time out.
     const late = Bun.sleep(SINGLE_LABEL_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
     return Promise.race([asked, late]).then((found) =>
@@ -247,8 +249,8 @@ function createResponder(
 }
 
 /**
- * Sends a UDP response, with retries. The ICMP error for an earlier response to a client that has gone makes the next
- * send fail, even though it is for a different client.
+ * Sends a UDP response, with retries. If an earlier response went to a client that had closed its socket, the resulting
+ * ICMP error makes the next send fail, even when that send is for a different client.
  */
 function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: number, asker: string) {
   for (let tries = 0; tries < SEND_TRIES_MAX && !socket.closed; tries += 1) {

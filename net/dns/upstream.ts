@@ -11,7 +11,10 @@ import { connect } from "node:net";
 import { type QueryInContainer, createContainerResolver } from "./container-resolver.ts";
 
 const IN_FLIGHT_MAX = 4_096;
-/** Per-client limit, because each query to an unresponsive server holds a slot for seconds. */
+/**
+ * The limit on in-flight queries per client. Queries to an unresponsive server stay in flight for seconds, so one
+ * client could otherwise use up the total limit.
+ */
 const IN_FLIGHT_PER_CLIENT_MAX = 256;
 const TRY_TIMEOUT_MS = 2_000;
 const RESOLVERS_MAX = 3;
@@ -28,7 +31,7 @@ const RETRY_RCODES = new Set([2, 5]);
 export type Upstream = {
   /**
    * Forwards a query and returns the response with the original ID, or undefined if no server responded. `asker` is the
-   * client's address. `chosen` replaces the host's servers.
+   * client's address. `chosen` lists the upstream servers to use instead of the host's.
    */
   ask(question: {
     query: Uint8Array;
@@ -42,7 +45,7 @@ export type Upstream = {
 export type Resolver = {
   address: string;
   port: number;
-  /** The name or ID of the container on whose loopback it listens. */
+  /** Set if the server listens on a container's loopback interface: that container's name or ID. */
   container?: string;
 };
 type Socket = Bun.udp.ConnectedSocket<"buffer">;
@@ -93,7 +96,8 @@ async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
     const { remote, loopback } = parseResolvers(text);
     if (remote.length > 0) return resolversAt(remote);
     stubs.push(...loopback);
-    // Any other local resolver may serve names that upstream servers do not know, so use it.
+    // Use a loopback resolver other than the systemd-resolved stub directly, because it may serve names that the
+    // upstream servers do not know.
     if (loopback.some((address) => !RESOLVED_STUBS.has(address))) break;
   }
   return resolversAt(stubs);

@@ -1,8 +1,9 @@
 /**
- * The DNS thread. It keeps answering queries while the mesh thread is busy or hung.
+ * The DNS thread. It is separate so that queries are answered even while the overlay networking (mesh) thread is busy
+ * or hung.
  *
- * It starts from the endpoint table on disk, before any other part of the agent, and then receives changes from the
- * mesh (`link.ts`). It handles queries between batches of changes.
+ * It starts before any other part of the agent, from the endpoint table saved on disk, and then receives changes from
+ * the mesh thread (`link.ts`). It handles queries between batches of changes.
  */
 import { networkInterfaces } from "node:os";
 import type { MessagePort } from "node:worker_threads";
@@ -20,7 +21,10 @@ import { startDnsServer } from "./server.ts";
 
 /** The longest time spent applying changes before yielding to queries. */
 const TIME_SLICE_MS = 1;
-/** High priority: a query takes microseconds, but waiting for a CPU on a busy host takes tens of milliseconds. */
+/**
+ * The DNS thread's nice value. It needs a high priority because a query takes microseconds, but waiting for a CPU on a
+ * busy host takes tens of milliseconds.
+ */
 const NICE = -15;
 
 /** Runs the DNS worker in the current thread. Call once, from the worker's entry file. */
@@ -54,7 +58,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   const take = (message: DnsLinkInput) => {
     switch (message.type) {
       case "names":
-        // link.ts serialized this value.
+        // The cast is safe because link.ts serialized a `NameChange` into this text.
         changeNames(names, JSON.parse(message.text) as NameChange);
         return;
       case "listen":
@@ -117,7 +121,10 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   });
 }
 
-/** Returns the gateways whose bridges survive from the previous run. The mesh sends the full list later. */
+/**
+ * Returns the overlay gateway addresses that already exist on this host's interfaces, so that the server can listen on
+ * them right after a restart. The overlay networking thread sends the complete list later.
+ */
 function localGateways(table: MeshTable): string[] {
   const here = new Set(
     Object.values(networkInterfaces()).flatMap((device) => device?.map((one) => one.address) ?? []),

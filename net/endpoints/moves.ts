@@ -1,6 +1,7 @@
 /**
- * Tracks address changes that nodes report themselves, before the managers know of them. A reported address overrides
- * the old address in the managers' assignments, until the managers send any other address.
+ * Tracks IP address changes that nodes report directly, before the managers know of them. A node's reported address
+ * overrides its old address in updates from the managers, until the managers send an address that differs from the old
+ * one.
  */
 import type { AssignmentItem, Peer } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -9,17 +10,23 @@ import type { AssignmentsChange, MeshTable } from "./table.ts";
 export type AddressChange = { nodeId: NodeId; dataPathAddr: string };
 
 export type AddressOverrides = {
-  /** Records a reported address and returns the resulting table updates, if any. */
+  /** Records a node's reported address and returns the items to update in the endpoint table, if any. */
   record(table: MeshTable, move: AddressChange): AssignmentItem[];
   /** Replaces outdated peer addresses in a change from the managers with the reported addresses. */
   correct<T extends AssignmentsChange>(change: T): T;
-  /** Drops all overrides except this node's own, and returns the updates that restore the managers' addresses. */
+  /**
+   * Drops the overrides of all nodes except this node. Returns the endpoint table updates that restore the addresses
+   * sent by the managers.
+   */
   clear(table: MeshTable, selfId: NodeId | undefined): AssignmentItem[];
 };
 
-/** Creates a tracker without overrides. */
+/** Creates an empty set of overrides for node addresses. */
 export function createAddressOverrides(): AddressOverrides {
-  /** For each node, the managers' address at the time of the move, and the reported address. */
+  /**
+   * For each node that changed its address: the address that the managers had at the time, and the address that the
+   * node reported.
+   */
   const moved = new Map<NodeId, { before: string; now: string }>();
   const correctItem = (item: AssignmentItem): AssignmentItem => {
     if (item.kind !== "peer") return item;

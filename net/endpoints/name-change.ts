@@ -1,6 +1,6 @@
 /**
- * Computes the updates for the DNS thread: only the fields that names depend on, and only the items that changed. The
- * full resync after a reconnect usually yields no updates. Pure.
+ * Computes the updates to send to the DNS thread when the endpoint table changes. They contain only the changed items,
+ * and only the fields that DNS names depend on, so a full resync after a reconnect usually yields no updates.
  */
 import { isDeepStrictEqual } from "node:util";
 import { unreachable } from "../../core/assert.ts";
@@ -62,7 +62,7 @@ function nameItem(item: AssignmentItem): NameItem | undefined {
   }
 }
 
-/** Returns all items of the table that affect names. */
+/** Returns all entries of the endpoint table that affect DNS names. */
 export function nameItems(table: MeshTable): NameItem[] {
   const items = tableItems(table).flatMap((item) => nameItem(item) ?? []);
   for (const [key, body] of table.resolvers) items.push({ key, kind: "resolver", body });
@@ -70,7 +70,8 @@ export function nameItems(table: MeshTable): NameItem[] {
 }
 
 /**
- * Applies a change to the table and returns the resulting DNS updates. `isChanged` is the result of `applyAssignments`.
+ * Applies a change to the endpoint table. Returns whether the table changed, and the resulting updates for the DNS
+ * thread.
  */
 export function changeTable(
   table: MeshTable,

@@ -1,8 +1,8 @@
 /**
  * Resolves a lower-case name on a list of networks.
  *
- * On one network, the names of services and containers and their aliases come first. Slot names and hostnames count
- * only when none of those matches, so `hostname: db` on service `db` does not bypass the load balancer.
+ * Within one network, service names, container names and aliases take precedence. Slot names (`web-1`) and hostnames
+ * are used only if none of them matches, so `hostname: db` on service `db` does not bypass the load balancer.
  */
 import { unreachable } from "../../core/assert.ts";
 import type { NetworkId } from "../../core/ids.ts";
@@ -18,17 +18,23 @@ import {
 } from "./name-table.ts";
 
 export type FoundName = Addresses & {
-  /** The name resolves to tasks or has several owners, so the addresses can change and get a short TTL. */
+  /**
+   * True if the name resolves to tasks or matches several objects. The addresses can then change at any time, so they
+   * get a short TTL.
+   */
   isList: boolean;
 };
 
-/** A slot of a stateful service. Slots are not stored, so they always follow the service's current labels. */
+/**
+ * A replica slot of a stateful service, addressed by a name such as `web-1`. Slot names are derived at query time, so
+ * they always reflect the service's current labels.
+ */
 type Slot = { kind: "slot"; service: ServiceRecord; group: TaskGroup; slot: string };
 type Owner = Source | Slot;
 
 /**
- * Returns the addresses from the first network where the name belongs to the client's `stack`, or else from the first
- * network that has the name.
+ * Looks up a name on the networks, in order. Prefers the first network on which the name belongs to the client's
+ * `stack`, and otherwise uses the first network that has the name.
  */
 export function findNameOn(
   networks: readonly NetworkNames[],
@@ -71,8 +77,9 @@ function serviceOf(owner: Owner): ServiceRecord["body"] | undefined {
 }
 
 /**
- * Reports whether the name is an alias that the user declared. Stacks that declare the same alias on a network intend
- * to share it. The implicit short name of a stack's service collides only by accident.
+ * Returns true if the name is an alias that the user declared, as opposed to the short name that a stack's service gets
+ * implicitly (`db` for `app_db`). Stacks that declare the same alias on a network intend to share it, whereas implicit
+ * short names collide only by accident.
  */
 function isExplicitAlias(owner: Owner, name: string): boolean {
   if (owner.kind !== "service" && owner.kind !== "tasks") return false;
@@ -85,7 +92,8 @@ function resolveOwners(network: NetworkNames, name: string, owners: readonly Own
   const all = owners.map((owner) => resolveOwner(owner, network.id));
   const [only] = all;
   if (only && all.length === 1) {
-    // A hostname moves to another address when its task is replaced.
+    // If the name matched only a container's hostname, use the short TTL: the address changes when the task is
+    // replaced.
     return network.sources.has(name) ? only : { ...only, isList: true };
   }
   return {
@@ -111,7 +119,7 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
     case "service": {
       const { mode, virtualIps } = owner.body;
       const virtual = mode === "vip" ? addressesOn(virtualIps, id) : undefined;
-      // Without a virtual IP, the name resolves to the listed tasks, which may be none.
+      // Without a virtual IP, the name resolves to the addresses of the service's ready tasks. The list may be empty.
       return virtual && virtual.v4.length + virtual.v6.length > 0
         ? { ...virtual, isList: false }
         : { ...listedTasks(owner.group, id), isList: true };

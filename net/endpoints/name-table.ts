@@ -1,9 +1,10 @@
 /**
  * An index of the cluster's DNS names, updated incrementally.
  *
- * The cost of an update does not depend on the table's size: a name maps to its owners (a service, its task group or a
- * task), and addresses are collected at query time. Putting an item again replaces it. Items may arrive in any order,
- * such as a task before its service or network; names resolve once their data is complete.
+ * Each name maps to its owners (a service, the set of a service's tasks, or a single task), and addresses are collected
+ * at query time. The cost of an update therefore does not depend on the size of the index. An item replaces any earlier
+ * item with the same key. Items may arrive in any order, such as a task before its service or network; a name resolves
+ * once all its data has arrived.
  *
  * Lookups are in `name-lookup.ts`. `../dns/answer.ts` decides which networks a client sees.
  */
@@ -15,7 +16,7 @@ import { nameItems } from "./name-change.ts";
 
 /** The upstream DNS servers configured for a task. */
 export type ResolverEntry = {
-  /** The task's addresses, which identify its queries. */
+  /** The task's IP addresses. A query is attributed to the task by its source address. */
   addresses: string[];
   nameservers: string[];
 };
@@ -35,18 +36,24 @@ export type NameBodies = {
     EndpointEntry,
     "serviceId" | "name" | "addresses" | "aliases" | "hostnames" | "isOutOfSlot"
   > & {
-    /** The task is ready, or only waiting for its ports to open. It appears in task lists and under its hostnames. */
+    /**
+     * True if the task is ready, or is only waiting for its ports to open. DNS then includes it in `tasks.<service>`
+     * and resolves its hostnames.
+     */
     isListed: boolean;
   };
   resolver: ResolverEntry;
 };
 export type NameKind = keyof NameBodies;
-/** `key` is unique among all items. */
+/** One entry of the DNS name index. `key` is unique across all kinds of entry. */
 export type NameItem = { [K in NameKind]: { key: string; kind: K; body: NameBodies[K] } }[NameKind];
 export type NameChange = { put: NameItem[]; removed: string[] };
 
 export type NetworkAddress = { networkId: NetworkId; address: string; address6?: string };
-/** A task's record. There are many, so each uses few objects to keep garbage collection fast. */
+/**
+ * A task's entry in the DNS name index. There can be very many, so each allocates few objects to keep garbage
+ * collection fast.
+ */
 export type EndpointRecord = {
   kind: "endpoint";
   key: string;
@@ -64,7 +71,7 @@ export type ServiceRecord = {
   key: string;
   body: NameBodies["service"];
   group: TaskGroup;
-  /** The networks that have the service's names: those where it has a virtual IP, an alias or a task. */
+  /** The networks on which the service's names resolve: those where it has a virtual IP, an alias or a task. */
   networkIds: NetworkId[];
 };
 /** The tasks of one service: `tasks.<service>`. */
@@ -74,9 +81,11 @@ export type TaskGroup = {
   tasks: Set<EndpointRecord>;
   /** The number of tasks on each network. */
   taskCounts: Map<NetworkId, number>;
-  /** A cache of the listed tasks' addresses by network, cleared on every change. */
+  /**
+   * Caches, by network, the addresses that `tasks.<service>` resolves to. Cleared whenever the service's tasks change.
+   */
   listed: Map<NetworkId, Addresses> | undefined;
-  /** The records with this service ID. There is normally one, and briefly more during an update. */
+  /** The service records that have this service ID. There is normally one, and briefly more during an update. */
   services: ServiceRecord[];
 };
 export type Source = EndpointRecord | ServiceRecord | TaskGroup;
@@ -85,21 +94,24 @@ export type Addresses = { v4: string[]; v6: string[] };
 
 export type NetworkNames = {
   id: NetworkId;
-  /** The lower-case network name. Undefined until the network's item arrives. */
+  /** The lower-case network name. Undefined if the network is known only from a task or service that refers to it. */
   name: string | undefined;
   block: Ipv4Block | undefined;
   subnet6: string | undefined;
   isInternal: boolean;
   isIngress: boolean;
-  /** The owners of each lower-case name. */
+  /** Maps each lower-case DNS name on this network to the tasks or services that it refers to. */
   sources: OwnersBy<Source>;
-  /** Listed containers by lower-case hostname and short ID. */
+  /**
+   * Maps lower-case hostnames and short container IDs to their containers. Includes only containers that have started
+   * and are healthy.
+   */
   hosts: OwnersBy<EndpointRecord>;
 };
 
 export type NameTable = {
   networks: Map<NetworkId, NetworkNames>;
-  /** The networks that have been received, in lookup order. */
+  /** The networks whose own details have arrived from the managers, in the order in which DNS lookups search them. */
   ordered: NetworkNames[];
   endpoints: Map<string, EndpointRecord>;
   services: Map<string, ServiceRecord>;
@@ -110,7 +122,10 @@ export type NameTable = {
   nameserversOf: Map<string, string[]>;
 };
 
-/** Nearly every key has one owner. Arrays are used only for several, since an array per key would double the memory. */
+/**
+ * A map from a key to one or more values. Nearly every key has a single value, which is stored without an array because
+ * an array per key would double the memory use.
+ */
 type OwnersBy<T> = Map<string, T | T[]>;
 
 function addOwner<T>(map: OwnersBy<T>, name: string, owner: T): void {
@@ -124,7 +139,8 @@ function removeOwner<T>(map: OwnersBy<T>, name: string, owner: T): void {
   const known = map.get(name);
   if (known === owner) map.delete(name);
   if (!Array.isArray(known)) return;
-  // Remove only one occurrence: two records of a service each add the same task group.
+  // Remove only one occurrence. An owner can be listed twice, because each record of the same service adds the same
+  // task group.
   const place = known.indexOf(owner);
   const left = known.filter((_, index) => index !== place);
   if (left.length > 1) map.set(name, left);
@@ -152,14 +168,14 @@ export function createNameTable(): NameTable {
   };
 }
 
-/** Builds a name table from an endpoint table. */
+/** Builds the DNS name index from the endpoint table. */
 export function nameTable(table: MeshTable): NameTable {
   const names = createNameTable();
   changeNames(names, { put: nameItems(table), removed: [] });
   return names;
 }
 
-/** Applies a change in place: first the puts, then the removals. */
+/** Applies a change to the DNS name index in place: first additions and updates, then removals. */
 export function changeNames(table: NameTable, change: NameChange): void {
   for (const item of change.put) putName(table, item);
   for (const key of change.removed) removeName(table, key);
@@ -211,7 +227,8 @@ function orderNetworks(table: NameTable): void {
     ({ name, block }) => name !== undefined && block !== undefined,
   );
   const nameOf = (network: NetworkNames) => network.name ?? "";
-  // Source: moby libnetwork, Endpoint.Less and ByNetworkType.
+  // Order networks as Docker does: regular networks, then internal networks, then ingress, each sorted by name. Source:
+  // moby libnetwork, Endpoint.Less and ByNetworkType.
   const rankOf = ({ isIngress, isInternal }: NetworkNames) => (isIngress ? 2 : isInternal ? 1 : 0);
   table.ordered.sort(
     (a, b) => rankOf(a) - rankOf(b) || (nameOf(a) < nameOf(b) ? -1 : nameOf(a) > nameOf(b) ? 1 : 0),
@@ -294,7 +311,8 @@ function forHostnames(
 }
 
 function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]): void {
-  // Share the network's ID string to save memory, since each message carries its own copy.
+  // Reuse the ID string of the stored network to save memory. Otherwise each task would keep the copy that arrived in
+  // its message.
   const legs = body.addresses.map((leg) => ({
     ...leg,
     networkId: networkOf(table, leg.networkId).id,
@@ -345,8 +363,8 @@ function removeSource(table: NameTable, id: NetworkId, name: string, source: Sou
 }
 
 /**
- * Updates the task count per network. A service's names are added to a network with its first task there, and removed
- * with the last.
+ * Updates a service's task count on each network. The service's DNS names are added to a network when its first task
+ * joins that network, and removed when its last task leaves.
  */
 function countAddresses(
   table: NameTable,
@@ -424,8 +442,6 @@ function removeResolver(table: NameTable, key: string): void {
     if (table.nameserversOf.get(address) === entry.nameservers) table.nameserversOf.delete(address);
   }
 }
-
-// Lookups.
 
 function endpointAt(table: NameTable, address: string): EndpointRecord | undefined {
   let owner: EndpointRecord | undefined;

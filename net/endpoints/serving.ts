@@ -1,33 +1,45 @@
 /**
- * Tracks the task readiness that nodes report to each other while no manager is reachable. These reports override the
- * managers' last state, until the managers update the same task or the node has reconnected to them.
+ * Tracks the task readiness that nodes report directly to each other while no manager is reachable. A report overrides
+ * the readiness last sent by the managers, until the managers update the same task or this node reconnects to them.
  */
 import type { AssignmentItem, EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
 
-/** A node's report. `taskIds` lists its ready tasks, or is `silent` if the node is unreachable. */
+/**
+ * One node's report of its tasks' readiness. `taskIds` lists the node's ready tasks, or is `"silent"` if the node is
+ * unreachable.
+ */
 export type ReadinessReport = {
   nodeId: NodeId;
   taskIds: readonly string[] | "silent";
-  /** Tasks that have started but do not listen yet. DNS lists them so that they can find each other. */
+  /**
+   * Tasks that have started but do not listen on their ports yet. DNS includes them so that they can discover each
+   * other.
+   */
   awaitingIds?: readonly string[];
 };
 
 export type ReadinessOverrides = {
-  /** Records a report and returns the resulting table updates. */
+  /** Records a node's report of its ready tasks, and returns the items to update in the endpoint table. */
   record(table: MeshTable, word: ReadinessReport): AssignmentItem[];
-  /** Discards the overrides that a change from the managers supersedes. */
+  /** Discards the reported readiness of the tasks that this update from the managers covers. */
   onAssignments(change: AssignmentsChange): void;
-  /** Drops all overrides and returns the updates that restore the managers' state. */
+  /**
+   * Drops all reported readiness. Returns the endpoint table updates that restore the readiness last sent by the
+   * managers.
+   */
   clear(): AssignmentItem[];
 };
 
-/** Creates a tracker without reports. */
+/** Creates an empty store for the task readiness that nodes report to each other. */
 export function createReadinessOverrides(): ReadinessOverrides {
-  /** The managers' version of each overridden endpoint, by key. */
+  /** For each task endpoint whose readiness is overridden, the original entry from the managers, by endpoint key. */
   const managers = new Map<string, EndpointEntry>();
-  /** Each node's last report and whether it is reachable. Cleared when the managers update one of its tasks. */
+  /**
+   * Each node's last reported tasks, and whether the node is unreachable (`isSilent`). A node's entry is removed when
+   * the managers update one of its tasks.
+   */
   const words = new Map<
     NodeId,
     { serving?: ReadonlySet<string>; awaiting?: ReadonlySet<string>; isSilent: boolean }
@@ -56,7 +68,8 @@ export function createReadinessOverrides(): ReadinessOverrides {
       const put: AssignmentItem[] = [];
       for (const { key, endpoint, isReady } of found) {
         const { isSilent, awaiting } = words.get(endpoint.nodeId) ?? {};
-        // An unreachable node may only be firewalled, so keep its tasks if the service has no others.
+        // Stop using the tasks of an unreachable node only if the service has ready tasks on a reachable node. The node
+        // may be healthy, with just its health checks blocked by a firewall.
         const mayServe = isReady && !(isSilent && served.has(endpoint.serviceId));
         const { isAwaitingPorts: wasAwaiting = false, ...rest } = endpoint;
         const isAwaiting = !isSilent && awaiting?.has(endpoint.taskId) === true;

@@ -20,14 +20,17 @@ import type { Network } from "../../core/objects/network.ts";
 import type { Task } from "../../core/objects/task.ts";
 import type { ResolverEntry } from "./name-table.ts";
 
-/** The network-related assignments, by assignment key. */
+/**
+ * The endpoint table: the network-related objects that the managers have sent to this node. Each map is keyed by the
+ * object's assignment key.
+ */
 export type MeshTable = {
   settings: NodeSettings | undefined;
   peers: Map<string, Peer>;
   networks: Map<string, Network>;
   services: Map<string, ServiceEntry>;
   endpoints: Map<string, EndpointEntry>;
-  /** The custom DNS servers of this node's tasks. No other task data is kept. */
+  /** The custom DNS servers of this node's tasks. The rest of each task's spec is not stored here. */
   resolvers: Map<string, ResolverEntry>;
   /** The keys of encrypted networks. They are not saved to disk: they are secret, and unusable without the managers. */
   keys: MeshKeys | undefined;
@@ -35,7 +38,7 @@ export type MeshTable = {
 
 export type AssignmentsChange = { isComplete: boolean; put: AssignmentItem[]; removed: string[] };
 
-/** Returns a table without entries. */
+/** Returns an empty endpoint table. */
 export function emptyTable(): MeshTable {
   return {
     settings: undefined,
@@ -48,7 +51,10 @@ export function emptyTable(): MeshTable {
   };
 }
 
-/** Applies a change in place. Returns false if the change contains nothing that affects the table. */
+/**
+ * Applies an update from the managers to the endpoint table in place. Returns false if nothing in the update affects
+ * the table.
+ */
 export function applyAssignments(table: MeshTable, change: AssignmentsChange): boolean {
   let isChanged = change.isComplete;
   if (change.isComplete) Object.assign(table, emptyTable());
@@ -111,7 +117,10 @@ function resolverOf(task: Task): ResolverEntry | undefined {
   return { addresses, nameservers };
 }
 
-/** Converts the table back to assignment items, without the resolvers and keys. */
+/**
+ * Converts the endpoint table back to the item format that the managers send. Tasks' DNS servers and encryption keys
+ * are omitted.
+ */
 export function tableItems(table: MeshTable): AssignmentItem[] {
   const items: AssignmentItem[] = [];
   if (table.settings) {
@@ -131,7 +140,7 @@ export function tableItems(table: MeshTable): AssignmentItem[] {
 const FILE_NAME = "mesh-table.json";
 const FORMAT = 1;
 
-/** Loads the saved table. Returns an empty table if the file is missing or unreadable. */
+/** Loads the endpoint table from disk. Returns an empty table if the file is missing or unreadable. */
 export async function loadTable(dir: string): Promise<MeshTable> {
   const table = emptyTable();
   try {
@@ -151,7 +160,7 @@ export async function loadTable(dir: string): Promise<MeshTable> {
   return table;
 }
 
-/** Saves the table atomically: a crash leaves either the old or the new file. */
+/** Saves the endpoint table atomically: a crash leaves either the old or the new file. */
 export async function saveTable(dir: string, table: MeshTable): Promise<void> {
   await mkdir(dir, { recursive: true, mode: 0o700 });
   const path = join(dir, FILE_NAME);

@@ -1,6 +1,7 @@
 /**
  * Finds the boundaries of HTTP/1.1 messages in a byte stream. The API proxy forwards bytes unchanged, and only needs to
- * know which message each byte belongs to. A "head" is the request or status line together with the headers. Pure.
+ * know which message each byte belongs to. A "head" is the request or status line together with the headers. Does no
+ * I/O.
  *
  * Scanners never change or copy a body. Ambiguous input is reported as malformed, because the proxy and the upstream
  * server must agree on where a request ends.
@@ -27,7 +28,7 @@ export type RequestHead = {
   /** Path and query, as sent. */
   target: string;
   body: BodyKind;
-  /** The client sent `Connection: Upgrade`, so the connection may become a raw stream. */
+  /** True if the client sent `Connection: Upgrade`, in which case the connection may become a raw stream. */
   wantsUpgrade: boolean;
 };
 
@@ -45,17 +46,20 @@ type Fields = {
 /** Buffers bytes up to the empty line that ends the headers, then resets itself for the next message. */
 export type HeadReader = {
   /**
-   * Consumes `bytes` from `offset`. Returns `head`, including the empty line, once it is complete. `end` is the offset
-   * after the last byte consumed.
+   * Consumes `bytes` from `offset`. Once all headers have arrived, `head` holds the start line and headers, including
+   * the final empty line. `end` is the offset after the last byte consumed.
    */
   push(bytes: Uint8Array, offset: number): { head?: Uint8Array; end: number };
-  /** Returns the number of buffered bytes of an incomplete head. */
+  /** Returns how many bytes of an incomplete header block are buffered. */
   heldBytes(): number;
 };
 
-/** Creates a reader for the successive message heads of one connection. */
+/** Creates a reader that extracts the start line and headers of each HTTP message on one connection. */
 export function createHeadReader(): HeadReader {
-  /** Grows by doubling, so that headers that arrive byte by byte are not copied for each byte. */
+  /**
+   * Holds incomplete headers. It grows by doubling, so that headers that arrive byte by byte are not copied for each
+   * byte.
+   */
   let buffer = new Uint8Array(0);
   let heldBytes = 0;
   const hold = (bytes: Uint8Array) => {
@@ -88,7 +92,7 @@ export function createHeadReader(): HeadReader {
   };
 }
 
-/** Tracks one message body. `isDone` becomes true at its last byte. */
+/** Finds the end of one HTTP message body. `scan` returns `isDone: true` when it reaches the body's last byte. */
 export type BodyScanner = {
   scan(bytes: Uint8Array, offset: number): { end: number; isDone: boolean; isMalformed?: boolean };
 };
@@ -124,8 +128,8 @@ const LF = 0x0a;
 const CR = 0x0d;
 
 function chunkedScanner(): BodyScanner {
-  // `size`: inside a chunk size line. `data`: inside chunk data or the CRLF after it. `trailer`: after the last chunk,
-  // up to an empty line.
+  // The scanner's current state. `size`: inside a chunk size line. `data`: inside chunk data or the CRLF after it.
+  // `trailer`: after the last chunk, up to an empty line.
   let part: "size" | "data" | "trailer" = "size";
   let line = "";
   let leftBytes = 0;
@@ -171,7 +175,10 @@ function chunkedScanner(): BodyScanner {
   };
 }
 
-/** Parses a request head. Returns undefined if it is malformed or servers could interpret it in different ways. */
+/**
+ * Parses an HTTP request line and headers. Returns undefined if they are malformed or if servers could interpret them
+ * in different ways.
+ */
 export function parseRequestHead(head: Uint8Array): RequestHead | undefined {
   const lines = headLines(head);
   const match = /^([A-Z]+) (\S+) HTTP\/1\.([01])$/.exec(lines?.[0] ?? "");
@@ -191,7 +198,10 @@ export function parseRequestHead(head: Uint8Array): RequestHead | undefined {
   };
 }
 
-/** Parses the head of a response to a request with this method. Returns undefined if it is not valid HTTP/1. */
+/**
+ * Parses an HTTP status line and headers. `method` is the method of the corresponding request. Returns undefined if
+ * they are not valid HTTP/1.
+ */
 export function parseResponseHead(head: Uint8Array, method: string): ResponseHead | undefined {
   const lines = headLines(head);
   const status = Number(/^HTTP\/1\.[01] (\d{3})(?: .*)?$/.exec(lines?.[0] ?? "")?.[1]);

@@ -1,10 +1,11 @@
 /**
- * Announces on a bridge that a task's address has moved to another node, with a gratuitous ARP or an unsolicited IPv6
- * neighbour advertisement. Otherwise local containers keep sending to the old container's MAC address for up to 44 s
- * (measured). An address that moves to this node needs no announcement, because the bridge routes its packets.
+ * Announces on a local bridge that a task's IP address has moved to another node, with a gratuitous ARP or an
+ * unsolicited IPv6 neighbour advertisement. Otherwise local containers keep sending to the old container's MAC address
+ * for up to 44 s (measured). An address that moves to this node needs no announcement, because the bridge routes its
+ * packets.
  *
- * A packet socket is used because a process per address would dominate the cost of a change. Announcements are best
- * effort: a lost announcement only causes that delay.
+ * Frames are sent on a packet socket, because starting a process per address would be too slow. Announcements are best
+ * effort: if one is lost, containers recover when their neighbour cache entry expires.
  */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { assert } from "../../core/assert.ts";
@@ -35,18 +36,22 @@ const OVERRIDE_FLAG = 0x20;
 const TARGET_MAC_OPTION = 2;
 /** Receivers require the maximum hop limit, which proves that no router forwarded the packet. */
 const HOP_LIMIT = 255;
-/** The limit per change. Further addresses wait for the kernel's neighbour cache to expire. */
+/**
+ * The maximum number of addresses announced per update. For further addresses, containers recover when their neighbour
+ * cache entries expire.
+ */
 const ANNOUNCEMENTS_MAX = 1_024;
 /**
- * Announcements are repeated after this delay, because the kernel ignores an ARP update within a second of the last.
+ * Each announcement is sent a second time after this delay, because the kernel ignores an ARP update that arrives
+ * within a second of the previous update.
  */
 const REPEAT_DELAY_MS = 1_200;
 
 type Bridge<T> = { first: T; last: T; deviceIndex: number; mac: string };
 
 /**
- * Returns announcements for new addresses of remote tasks on local bridges. `come` lists the attachments added to the
- * plan.
+ * Returns the ARP and NDP announcements for remote tasks that have just received an address in the subnet of a local
+ * bridge. `come` lists the newly added task addresses.
  */
 export function announcementsOf(
   plan: Pick<MeshPlan, "filter" | "filter6">,
@@ -155,8 +160,8 @@ function packetAddress(deviceIndex: number, frame: Buffer): Buffer {
 }
 
 /**
- * Opens an announcer in the current network namespace, or in `namespacePath`. It does nothing if the socket cannot be
- * opened.
+ * Creates a sender of ARP and NDP announcements in the current network namespace, or in `namespacePath`. If the packet
+ * socket cannot be opened, announcements are silently skipped.
  */
 export function startAnnouncer(namespacePath?: string): Announcer {
   const { i32, u64, ptr: pointer } = FFIType;
@@ -171,7 +176,7 @@ export function startAnnouncer(namespacePath?: string): Announcer {
   try {
     socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   } catch {
-    // Continue without a socket.
+    // Announcements are best effort, so continue without a socket.
   }
   const send = (items: readonly Announcement[]) => {
     for (const { address, deviceIndex, mac } of items) {

@@ -1,19 +1,26 @@
 /**
- * Publishes name changes to the DNS thread. A service is held back until this node load-balances its virtual IP. Tasks
- * are published at once, because their routes exist before they become ready.
+ * Sends name changes to the DNS thread. A service's name is withheld until the load-balancing rules for its virtual IP
+ * are installed on this node. Task names are sent immediately, because the routes to a task exist before it becomes
+ * ready.
  */
 import type { DnsLink } from "../dns/link.ts";
 import type { NameChange, NameItem } from "../endpoints/name-table.ts";
 
 export type DnsPublisher = {
-  /** Publishes a change, except for services, which are held back. */
+  /**
+   * Sends a name change to the DNS thread. Service entries are withheld until `balanced` confirms their load-balancing
+   * rules.
+   */
   change(change: NameChange): void;
-  /** Returns the services that are held back. Call this before a round and pass the result to `balanced` afterwards. */
+  /**
+   * Returns the services whose DNS names are still withheld. Call this before updating the kernel's load-balancing
+   * rules, and pass the result to `balanced` afterwards.
+   */
   waiting(): NameItem[];
   balanced(items: readonly NameItem[]): void;
 };
 
-/** Creates the publisher. It does nothing if `dns` is undefined. */
+/** Creates the publisher of DNS name changes. It does nothing if `dns` is undefined. */
 export function createDnsPublisher(dns: DnsLink | undefined): DnsPublisher {
   const unbalanced = new Map<string, NameItem>();
   return {
@@ -25,7 +32,7 @@ export function createDnsPublisher(dns: DnsLink | undefined): DnsPublisher {
     },
     waiting: () => [...unbalanced.values()],
     balanced: (items) => {
-      // Skip services that were changed or removed during the round. The next round handles them.
+      // Skip services that were changed or removed while the kernel was being updated. The next update handles them.
       const put = items.filter((item) => unbalanced.get(item.key) === item);
       for (const item of put) unbalanced.delete(item.key);
       if (put.length > 0) dns?.change({ put, removed: [] });

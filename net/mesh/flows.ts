@@ -4,10 +4,11 @@
  *
  * The `conntrack` tool and Docker list flows and then delete each by its original tuple. If the client reuses its
  * source port in between, which a busy client does within seconds, they delete a live connection to another task. This
- * code deletes by the reply tuple, which contains the task's address. The conntrack ID is not unique enough: it is
+ * code deletes by the reply tuple instead, which contains the task's address. The conntrack ID would not help: it is
  * derived from the original tuple and a memory address, and both get reused.
  *
- * Constants are from linux/netfilter/nfnetlink_conntrack.h. Attribute values are big-endian, except in the filter.
+ * Constants are from linux/netfilter/nfnetlink_conntrack.h. Attribute values are big-endian, except in the dump filter
+ * attribute.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { addressDigits, formatDigits } from "./plan/family.ts";
@@ -55,7 +56,7 @@ const FLOWS_MAX = 65_536;
 const FILTERED_DUMPS_MAX = 8;
 /** The number of deletions per netlink datagram. The code yields to the event loop after each datagram. */
 const DELETIONS_AT_ONCE = 64;
-/** A dump yields to the event loop after this many datagrams of up to 32 KiB. */
+/** While reading a conntrack dump, yield to the event loop after this many datagrams. Each has up to 32 KiB. */
 const DATAGRAMS_AT_ONCE = 8;
 
 /** Access to a network namespace's conntrack table. Methods throw `ClusterError` unavailable on failure. */
@@ -81,7 +82,7 @@ export type FlowQuery = {
   addresses: ReadonlySet<string>;
   /** Destination ports, formatted by `portKey`. */
   ports: ReadonlySet<string>;
-  /** Virtual IPs, which match on every UDP port. */
+  /** Virtual IPs. All UDP flows to these addresses match, whatever their port. */
   services?: ReadonlySet<string>;
   isTranslated: boolean;
 };
@@ -95,13 +96,16 @@ export type Flow = {
   family: Family;
   /** The source address of replies, in hex. */
   replySource: string;
-  /** The original destination address in hex. `askedPort` is its port, or 0 for protocols without ports. */
+  /**
+   * The original destination address, in hex. `askedPort` is the original destination port, or 0 for protocols without
+   * ports.
+   */
   asked: string;
   askedPort: number;
   protocol: number;
-  /** DNAT was applied: replies come from an address other than the original destination. */
+  /** True if DNAT was applied, so that replies come from an address other than the original destination. */
   isTranslated: boolean;
-  /** The TCP connection is closed. The kernel keeps its entry for two minutes. */
+  /** True if the flow is a closed TCP connection. The kernel keeps such entries for two minutes. */
   isOver: boolean;
   /** The netlink attributes that identify the flow for deletion. */
   name: Buffer;
@@ -262,8 +266,9 @@ export function kernelFlows(namespacePath?: string): Flows {
 }
 
 /**
- * Returns the dump filters for these addresses. Linux 5.8 and later can filter in the kernel, at a tenth of the cost of
- * a full dump. IPv6 uses no filter, because kernels up to at least 6.18 omit exactly the matching flows.
+ * Returns the netlink filters for dumping the flows of these addresses. Linux 5.8 and later can filter in the kernel,
+ * at a tenth of the cost of a full dump. IPv6 is always dumped in full because of a kernel bug: up to at least 6.18,
+ * the IPv6 filter omits the matching flows instead of selecting them.
  */
 function dumpFilters(family: Family, wanted: ReadonlySet<string>): Buffer[] {
   if (wanted.size === 0) return [];
@@ -286,7 +291,7 @@ function netlinkError(what: string, error: number): ClusterError {
   return new ClusterError("unavailable", `Failed to ${what} over netlink: errno ${error}`);
 }
 
-/** Returns the IPv4 addresses in `sources` that are in an overlay subnet but no longer in use. Pure. */
+/** Returns the IPv4 addresses in `sources` that are in an overlay subnet but no longer in use. */
 export function strayFlowSources(plan: MeshPlan, sources: Iterable<string>): string[] {
   const blocks = plan.filter.subnets.flatMap((subnet) => parseIpv4Block(subnet) ?? []);
   const live = new Set([

@@ -1,16 +1,22 @@
-/** Triggers the mesh's drift checks, periodically and on kernel link events. */
+/**
+ * Triggers the checks that compare the kernel's overlay networking state with the desired state, both periodically and
+ * on kernel link events.
+ */
 import { type LinkMonitor, startLinkMonitor } from "./kernel/link-monitor.ts";
 import { isMeshDevice } from "./plan/names.ts";
 
-/** The interval between drift checks, which is also the retry delay after a failed round. */
+/** The interval between drift checks of the kernel's state. A failed update is also retried after this long. */
 const CHECK_PERIOD_MS = 5_000;
-/** Debounces the events of bridge ports that are added together. */
+/** The delay before reacting to a new bridge port, so that ports added together are handled together. */
 const PORT_DELAY_MS = 15;
-/** The delay between a bridge's link event and the check of the iptables rules that Docker adds for it. */
+/**
+ * How long after a bridge's link event to check the firewall again. By then Docker has added its iptables rules for the
+ * bridge.
+ */
 const RECHECK_DELAY_MS = 400;
 
 export type HostWatch = LinkMonitor & {
-  /** Reports whether the delayed check after a bridge event is still pending. */
+  /** Returns true if a bridge has just changed and the delayed firewall check for it has not run yet. */
   isRecheckDue(): boolean;
 };
 
@@ -30,7 +36,8 @@ export function watchHost(options: {
     if (event.type === "device") {
       options.onDevice();
       if (isMeshDevice(event.name)) check();
-      // Shortly after creating a bridge, Docker inserts that network's rules ahead of shoal's.
+      // Check again after a delay: shortly after creating a bridge, Docker inserts that network's iptables rules ahead
+      // of shoal's.
       recheckTimer ??= setTimeout(() => {
         recheckTimer = undefined;
         check();

@@ -1,9 +1,9 @@
 /**
- * Applies a plan to the kernel and repairs drift: routing, the backend's rules, encryption, sysctls and the host
- * firewall. Objects are created before anything refers to them.
+ * Applies the desired networking state (the plan) to the kernel and repairs drift: routing, the backend's rules,
+ * encryption, sysctls and the host firewall. Objects are created before anything refers to them.
  *
- * `applied` is the plan that the kernel is known to have. It is undefined during an update, so after a partial failure
- * the next round reads the kernel's actual state.
+ * The reconciler remembers the plan that it last applied. It forgets that plan while an update is in progress, so after
+ * a partial failure the next update reads the kernel's actual state.
  */
 import type { RunningBackend } from "./backends/running.ts";
 import type { Encryption } from "./encryption/encryption.ts";
@@ -16,9 +16,15 @@ import type { Routing } from "./routing.ts";
 
 export type KernelReconciler = {
   applied(): MeshPlan | undefined;
-  /** Applies the plan. Takes the interfaces that it was planned for and returns the interfaces after the update. */
+  /**
+   * Applies the desired state to the kernel. `interfaces` are the host's interfaces from which `plan` was computed.
+   * Returns the interfaces after the update.
+   */
   apply(plan: MeshPlan, interfaces: Interface[]): Promise<Interface[]>;
-  /** Repairs drift from the applied plan and returns the number of repairs by kind. */
+  /**
+   * Compares the kernel with the already applied `plan` and repairs any differences. Returns the number of repairs by
+   * kind of object.
+   */
   repair(plan: MeshPlan, interfaces: Interface[]): Promise<DriftCounts>;
   /** Marks the kernel's state as unknown, for example after a backend switch or a wipe. */
   forget(): void;
@@ -28,9 +34,9 @@ type KernelReconcilerDeps = {
   routing: Routing;
   backend: RunningBackend;
   encryption: Encryption;
-  /** Docker may still be adding the rules for a new bridge. */
+  /** Returns true if Docker may still be adding the iptables rules for a new bridge. */
   isEngineBusy(): boolean;
-  /** No manager is reachable. */
+  /** Returns true if no manager is reachable. */
   isOffline(): boolean;
 };
 
@@ -112,7 +118,10 @@ function createFirewallReconciler({
   isEngineBusy,
   isOffline: isAlone,
 }: KernelReconcilerDeps) {
-  /** The conditions for which the rules were last written. */
+  /**
+   * The conditions under which the firewall rules were last written. `isAlone`: no manager was reachable. `isHeard`:
+   * this node listened for NAT tunnel peers.
+   */
   let made:
     | { hasIpv6: boolean; hasEncryption: boolean; isAlone: boolean; isHeard: boolean }
     | undefined;
@@ -126,7 +135,7 @@ function createFirewallReconciler({
       ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
     ]);
   return {
-    /** Updates the rules if the new plan needs different ones. */
+    /** Updates the firewall's accept rules if the desired state needs different rules than before. */
     follow: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
       const wanted = {
         hasIpv6: plan.ipv6 !== undefined,
@@ -144,11 +153,13 @@ function createFirewallReconciler({
       made = wanted;
     },
     /**
-     * Repairs the rules and returns the drift count. Rules that Docker inserts for a new network do not count as drift.
+     * Repairs the firewall's accept rules and returns the number of repairs. Returns 0 shortly after a bridge was
+     * created, because Docker is expected to reorder the rules then.
      */
     mend: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
       const count = await mend(plan);
-      // Docker may have begun to create a network since `interfaces` was read, so read them again after a repair.
+      // If rules needed repair, read the interfaces again: Docker may have started creating a network since
+      // `interfaces` was read.
       const bridges = bridgesOf(count > 0 ? await routing.interfaces() : interfaces);
       const nowMs = performance.now();
       if (bridges.some((index) => !knownBridges.has(index))) bridgeSeenMs = nowMs;
@@ -161,13 +172,16 @@ function createFirewallReconciler({
   };
 }
 
-/** Returns a key that changes when a device is created or recreated, so that its settings are applied again. */
+/**
+ * Returns a string that changes whenever a device that needs sysctls is created or recreated. The caller then applies
+ * the device's settings again.
+ */
 function deviceKey(plan: MeshPlan, interfaces: readonly Interface[]): string {
   const wanted = new Set(plan.sysctls.map((sysctl) => sysctl.device));
   const there = interfaces
     .filter((device) => wanted.has(device.name))
     .map((device) => `${device.name}=${device.index}`);
-  // The IPv6 sysctls are needed as soon as any network in the cluster has IPv6.
+  // Also change the key when the cluster's first IPv6 network appears, because the IPv6 sysctls must be applied then.
   return [...there, ...(plan.ipv6 ? ["ipv6"] : [])].sort().join(" ");
 }
 

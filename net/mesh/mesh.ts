@@ -1,10 +1,10 @@
 /**
- * The mesh is a node's overlay data path. It holds the endpoint table and keeps the kernel and the DNS server in sync
- * with it.
+ * The mesh is a node's overlay networking data path. It holds the endpoint table (the peers, networks, services and
+ * task addresses sent by the managers) and keeps the kernel and the DNS server in sync with it.
  *
- * This file wires the parts together and schedules reconciliation rounds (`rounds.ts`, `reconcile.ts`). Only a round
- * changes the kernel, and it always uses the newest table. A table without this node's peer entry changes nothing.
- * Stopping leaves the kernel state in place, so traffic continues without the agent.
+ * This file wires the components together and schedules reconciliations (`rounds.ts`, `reconcile.ts`). Only a
+ * reconciliation changes the kernel, and it always uses the newest table. The kernel is left unchanged while the table
+ * does not list this node. Stopping leaves the kernel state in place, so traffic continues without the agent.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
@@ -40,11 +40,19 @@ export type MeshOptions = {
   /** The directory where the endpoint table is saved. */
   dir: string;
   notify(output: MeshOutput): void;
-  /** @default auto: nftables where the kernel has it, else iptables */
+  /**
+   * The packet filtering and load-balancing backend. @default auto: nftables if the kernel supports it, otherwise
+   * iptables
+   */
   backend?: "auto" | BackendName;
-  /** Prepended to every command. Tests use it to run the mesh in another network namespace. */
+  /**
+   * Arguments prepended to every networking command. Tests use them to run the commands in another network namespace.
+   */
   commandPrefix?: string[];
-  /** The path of that network namespace, for netlink and packet sockets. */
+  /**
+   * The path of the network namespace in which to open netlink and packet sockets. Tests set it together with
+   * `commandPrefix`.
+   */
   namespacePath?: string;
   balance?: "random" | "increment";
   /** The DNS server, which receives names and listen addresses. If absent, DNS is not served. */
@@ -58,7 +66,9 @@ export type MeshStatus = {
   backend: string;
   repairs: Record<string, number>;
   lastError?: string;
-  /** `lastError` lists conflicting entries that were skipped; everything else was applied. */
+  /**
+   * True if `lastError` only lists invalid or conflicting entries that were skipped, and everything else was applied.
+   */
   hasConflicts?: true;
   /** Limitations caused by missing kernel features. */
   notes?: string[];
@@ -67,7 +77,8 @@ export type NamedConnectionCount = ConnectionCount & { serviceName: string };
 
 export type Mesh = {
   /**
-   * Applies assignments. If `mark` is set, `applied` is notified with it once the kernel and DNS reflect the change.
+   * Applies a network update from the managers. `mark` is an optional sequence number: once the kernel and DNS reflect
+   * the update, an `applied` notification with that number is sent.
    */
   assignments(change: {
     isComplete: boolean;
@@ -85,18 +96,22 @@ export type Mesh = {
   ): void;
   /** Records a new address that a node reports for itself. */
   moved(move: AddressChange): void;
-  /** Signals that the managers are reachable again, so their assignments override the peers' reports. */
+  /**
+   * Signals that the managers are reachable again, so their data takes precedence over the task readiness and addresses
+   * that peers reported directly.
+   */
   managersBack(): void;
   networksPresent(networkIds: string[]): void;
   status(): MeshStatus;
   /**
-   * Connections that this node has balanced since the start, read from the kernel at most once a second.
+   * Returns the number of connections that this node has load-balanced per service since the agent started. The
+   * kernel's counters are read at most once a second.
    * @throws {ClusterError} unavailable when the kernel cannot be read.
    */
   connections(): Promise<NamedConnectionCount[]>;
-  /** Resolves when no change is pending and no round is running. */
+  /** Resolves when no change is pending and no reconciliation is running. */
   settled(): Promise<void>;
-  /** Runs a drift check immediately. */
+  /** Immediately compares the kernel with the desired state and repairs any differences. */
   check(): Promise<void>;
   /**
    * Switches to another backend. Its rules are installed before the old backend's rules are removed.
@@ -108,7 +123,7 @@ export type Mesh = {
 };
 
 /**
- * Starts the mesh from the saved endpoint table, if there is one.
+ * Starts overlay networking on this node, from the endpoint table saved on disk if there is one.
  * @throws {ClusterError} unavailable if the host lacks a required command or kernel feature.
  */
 export async function startMesh(options: MeshOptions): Promise<Mesh> {
@@ -124,8 +139,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
 
   const report = createReport(notify);
   const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
-  // The DNS thread starts from the same file and then receives only differences, so wait for it before overwriting the
-  // file.
+  // Wait for the DNS thread before each save. It loads the same file at startup and afterwards receives only
+  // differences, so the file must not be overwritten before it has been read.
   const file = createTableSaver(options.dir, table, () => dns?.settled(), report.fail);
   const kernel = createKernelReconciler({
     routing,
@@ -177,7 +192,10 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   if (table.settings) rounds.change();
 
   const isBusy = () => rounds.isWaiting() || staleFlows.isBusy();
-  /** Applies a change to the table, DNS and the saved file. Returns true if the table changed. */
+  /**
+   * Applies a change to the endpoint table, passes it on to DNS and schedules a save to disk. Returns true if the table
+   * changed.
+   */
   const take = (change: AssignmentsChange): boolean => {
     const { isChanged, names: changed } = changeTable(table, change);
     names.change(changed);
@@ -191,7 +209,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       const change = offline.fromManagers(given);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = take(change);
-      // With no change and no pending work, the kernel is already up to date.
+      // If nothing changed and no work is pending, the kernel is already up to date, so acknowledge the update's
+      // sequence number (`mark`) immediately.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
         reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
@@ -274,7 +293,10 @@ function meshStatus(backend: MeshBackend, report: Report): MeshStatus {
   };
 }
 
-/** Reports changes of the encryption state, and schedules a round when encryption has delayed work. */
+/**
+ * Reports changes of the node's encryption state through `onChange`, and schedules another reconciliation if IPsec work
+ * was postponed.
+ */
 function createEncryptionReporter(
   encryption: Encryption,
   onChange: MeshOptions["onEncryption"],
@@ -288,7 +310,8 @@ function createEncryptionReporter(
       const text = JSON.stringify(now);
       if (text !== told) onChange?.(now);
       told = text;
-      // Encryption may be waiting for a backoff to end, or for peers to receive a new generation.
+      // IPsec changes may have been postponed until a backoff ends, or until peers have received this node's new key
+      // generation.
       const waitMs = encryption.nextRoundInMs();
       clearTimeout(timer);
       if (waitMs !== undefined) timer = setTimeout(startRound, waitMs);

@@ -7,10 +7,16 @@ import { createAddressOverrides, type AddressChange } from "../endpoints/moves.t
 import { createReadinessOverrides, type ReadinessReport } from "../endpoints/serving.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
 
-/** How long after reconnecting to keep the addresses that peers reported, so that the managers can learn them too. */
+/**
+ * How long after reconnecting to the managers this node keeps using the addresses that peers reported directly. This
+ * gives the managers time to learn those addresses too.
+ */
 const MOVES_GRACE_MS = 60_000;
 
-/** `updateTable` applies a change and returns whether the table changed. `scheduleRound` requests a round. */
+/**
+ * Creates the handlers for reports that nodes exchange while no manager is reachable. `updateTable` applies a change to
+ * the endpoint table and returns whether it changed. `scheduleRound` requests a reconciliation of the kernel.
+ */
 export function createOfflineUpdates(
   table: MeshTable,
   updateTable: (change: AssignmentsChange) => boolean,
@@ -21,7 +27,8 @@ export function createOfflineUpdates(
   let movesTimer: Timer | undefined;
   let isOffline = false;
 
-  // Needs a round: while offline, the firewall also accepts connections from peers (kernel/firewall.ts).
+  // Going offline or online triggers a reconciliation, because the firewall accepts peer discovery packets only while
+  // no manager is reachable (kernel/firewall.ts).
   const setOffline = (next: boolean) => {
     clearTimeout(movesTimer);
     if (isOffline === next) return;
@@ -34,7 +41,10 @@ export function createOfflineUpdates(
 
   return {
     isOffline: () => isOffline,
-    /** Records assignments from the managers and returns them with the peer addresses that are known to be newer. */
+    /**
+     * Processes an update from the managers. Returns it with outdated peer addresses replaced by the newer addresses
+     * that the peers reported directly.
+     */
     fromManagers: <Change extends AssignmentsChange>(given: Change): Change => {
       const change = moves.correct(given);
       readyTasks.onAssignments(change);
@@ -45,7 +55,8 @@ export function createOfflineUpdates(
       taskIds: ReadinessReport["taskIds"],
       awaitingIds: readonly string[] = [],
     ) => {
-      // This node reports its own tasks only while no manager is reachable.
+      // An undefined `nodeId` means a report about this node's own tasks, which is sent only while no manager is
+      // reachable.
       if (nodeId === undefined) setOffline(true);
       const reporterId = nodeId ?? table.settings?.nodeId;
       if (reporterId === undefined) return;

@@ -1,4 +1,7 @@
-/** Messages between the main thread and the mesh worker, which programs this node's kernel and DNS. */
+/**
+ * Messages between the main thread and the mesh worker thread, which configures overlay networking in this node's
+ * kernel and feeds its DNS server.
+ */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
@@ -9,21 +12,27 @@ import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
 
 export type MeshInput =
   /**
-   * The first message. It transfers the port to the DNS thread and probes the kernel. Replies `ready`, or fails with
-   * unavailable if the host lacks a requirement. `dir` is where the endpoint table is saved.
+   * The first message. It transfers the MessagePort that connects to the DNS thread, and makes the worker test the
+   * kernel's features. The reply is `ready`, or an `unavailable` error if the host lacks a requirement. `dir` is where
+   * the endpoint table is saved.
    */
   | {
       type: "init";
       dir: string;
       backend: "auto" | BackendName;
     }
-  /** Notification with the network-related assignments from the leader. */
+  /**
+   * A notification with the peers, networks, services and task endpoints that the leader has added, changed or removed.
+   */
   | {
       type: "assignments";
       isComplete: boolean;
       put: AssignmentItem[];
       removed: string[];
-      /** A sequence number, which `applied` echoes once the change is in effect. */
+      /**
+       * A sequence number for this update. The worker returns it in an `applied` notification once the update is in
+       * effect.
+       */
       mark?: number;
     }
   /**
@@ -33,7 +42,10 @@ export type MeshInput =
   | ({ type: "serving"; nodeId?: string } & Omit<ReadinessReport, "nodeId">)
   /** Notification that a node reports a different underlay address than the managers have. */
   | ({ type: "moved" } & AddressChange)
-  /** Notification that the managers are reachable again and have sent their changes, which override peers' reports. */
+  /**
+   * A notification that the managers are reachable again and have sent their updates. Their data now takes precedence
+   * over the reports that peers sent directly.
+   */
   | { type: "managers-back" }
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
@@ -43,7 +55,10 @@ export type MeshInput =
    */
   | { type: "switch"; backend: "auto" | BackendName }
   | { type: "status" }
-  /** Replies `connections`, or fails with unavailable if the counters cannot be read. */
+  /**
+   * Requests the connection counts per service. The reply is `connections`, or an `unavailable` error if the counters
+   * cannot be read.
+   */
   | { type: "connections" }
   /** Removes all of shoal's kernel objects, when the node leaves or is uninstalled. Replies `done`. */
   | { type: "wipe" }
@@ -57,12 +72,15 @@ export type MeshResponse =
   | { type: "done" };
 
 export type MeshOutput =
-  /** The assignments up to this sequence number are in effect in the kernel and in DNS. */
+  /** Reports that all updates from the managers up to sequence number `mark` are in effect in the kernel and in DNS. */
   | { type: "applied"; mark: number }
-  /** Drift was repaired. `what` lists the kinds and counts. */
+  /**
+   * Reports that kernel objects differed from the desired state and were repaired. `what` lists each kind of object
+   * with its count.
+   */
   | { type: "repaired"; what: string[] }
   /** The encryption state to report to the managers, sent at startup and on each change. */
   | { type: "encryption"; encryption: NodeEncryption }
-  /** The NAT tunnel's plan has changed. `plan` is absent if no peer needs the tunnel. */
+  /** Reports a new configuration for the NAT tunnel. `plan` is absent if no peer needs the tunnel. */
   | { type: "passage"; plan?: NatTunnelPlan }
   | { type: "apply-failed"; message: string };

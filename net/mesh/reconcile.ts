@@ -1,6 +1,7 @@
 /**
- * The two kinds of reconciliation round. `apply` plans from the endpoint table and programs the kernel and DNS; `check`
- * compares the kernel with the applied plan and repairs drift. The caller runs one round at a time (`rounds.ts`).
+ * The two kinds of reconciliation. `apply` computes the desired state from the endpoint table and updates the kernel
+ * and DNS. `check` compares the kernel with the last applied state and repairs any drift. The caller runs one
+ * reconciliation at a time (`rounds.ts`).
  */
 import type { DnsLink } from "../dns/link.ts";
 import type { MeshTable } from "../endpoints/table.ts";
@@ -22,7 +23,10 @@ import type { Routing } from "./routing.ts";
 import type { StaleFlows } from "./stale-flows.ts";
 
 const UNDERLAY_MTU_DEFAULT = 1_500;
-/** Kinds of drift that mean packets passed without NAT, which leaves stale conntrack entries. */
+/**
+ * The kinds of repaired object that perform NAT. While they were missing, packets passed without NAT and left wrong
+ * conntrack entries, which must be deleted.
+ */
 const TRANSLATING = ["nft-table", "iptables-chains", "ipvs"] as const;
 
 export type ReconcilerDeps = {
@@ -47,7 +51,10 @@ export type ReconcilerDeps = {
 export type Reconciler = {
   apply(): Promise<void>;
   check(): Promise<void>;
-  /** Records the sequence number of new assignments. Returns true if they require a round even without changes. */
+  /**
+   * Records the sequence number (`mark`) of an update from the managers. Returns true if the update requires a
+   * reconciliation even if it leaves the endpoint table unchanged.
+   */
   received(change: { isComplete: boolean; mark?: number }): boolean;
   /** Sends the `applied` notification for this sequence number once DNS has caught up. */
   reportApplied(mark: number): void;
@@ -58,7 +65,7 @@ export type Reconciler = {
   stop(): void;
 };
 
-/** Creates the reconciler. It does nothing until the caller runs a round. */
+/** Creates the overlay networking reconciler. It does nothing until the caller invokes `apply` or `check`. */
 export function createReconciler(deps: ReconcilerDeps): Reconciler {
   const { table, routing, backend, encryption, kernel, report, names, staleFlows } = deps;
   const { dns, notify, namespacePath, balance = "random" } = deps.options;
@@ -66,7 +73,10 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   const planHost = createPlanner(table, deps.features, balance);
   let reportedIds: string[] = [];
 
-  /** The newest sequence number received, and the newest reported as applied. */
+  /**
+   * Sequence numbers of updates from the managers: the newest received (`taken`), and the newest reported as applied
+   * (`told`).
+   */
   const marks = { taken: 0, told: 0 };
   const reportApplied = (mark: number) => {
     if (mark <= marks.told) return;
@@ -78,12 +88,16 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   let knownLegs: MeshPlan["legs"] = [];
   const noteLegs = (plan: MeshPlan, interfaces: Interface[]) => {
     const [gone, come] = differenceOf(knownLegs, plan.legs);
-    // Local containers may still have the old MAC addresses of these tasks in their neighbour caches.
+    // Announce addresses that now belong to tasks on other nodes. Local containers may still have the previous owner's
+    // MAC address in their neighbour caches.
     announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
     staleFlows.attachmentsRemoved(gone);
     knownLegs = plan.legs;
   };
-  /** Stale conntrack entries are swept once, after the first full set of assignments. */
+  /**
+   * The state of the one-time cleanup of stale conntrack entries. It becomes due when the first complete update from
+   * the managers arrives.
+   */
   let sweep: "waits" | "due" | "done" = "waits";
   const sweepFlows = async (plan: MeshPlan) => {
     sweep = "done";
@@ -140,7 +154,8 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     const interfaces = await routing.interfaces();
     const plan = makePlan(interfaces);
     if (!plan) {
-      // The first assignments arrive in several messages, so report a missing entry only on the second check.
+      // This node is not in the list of peers. That is normal while the first update is still arriving in several
+      // messages, so report an error only if the node was also missing at the previous check.
       if (isOwnMissing) {
         report.fail(
           new Error(
@@ -152,7 +167,8 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       return;
     }
     isOwnMissing = false;
-    // The plan is not applied yet, or the host's bridges or MTU changed. Apply it without counting drift.
+    // The desired state differs from the last applied state, because an update is outstanding or the host's bridges or
+    // MTU changed. Apply it as a normal update instead of counting the differences as repairs.
     if (!Bun.deepEquals(plan, kernel.applied())) {
       await applyRound();
       return;
@@ -188,7 +204,10 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   };
 }
 
-/** Returns a function that plans for the host's current interfaces, networks and kernel features. */
+/**
+ * Returns a function that computes the desired networking state from the endpoint table and the host's current
+ * interfaces, networks and kernel features.
+ */
 function createPlanner(table: MeshTable, features: HostFeatures, balance: "random" | "increment") {
   const memory = createPlanMemory();
   return (
@@ -199,7 +218,8 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
   ): MeshPlan | undefined => {
     const names = new Set(interfaces.map((device) => device.name));
     const present = new Set(reportedIds);
-    // Also count networks whose bridge exists. After a restart, that is known before the task reconciler reports them.
+    // Also treat a network as present if its bridge exists. After an agent restart, the bridges are visible before the
+    // task reconciler has reported the local networks.
     for (const network of table.networks.values()) {
       if (names.has(bridgeName(network.id))) present.add(network.id);
     }
@@ -218,7 +238,8 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
       hasLocalVirtualIps: backend.hasLocalVirtualIps,
       sysctls: backend.sysctls,
       hasIpv6: features.hasIpv6 ?? true,
-      // Only bridges: container interfaces change with every task, and any change of options forces a full plan.
+      // Include only shoal's bridges. Container interfaces change with every task, and any change to these options
+      // forces a full recomputation of the desired state.
       devices: new Set([...names].filter(isBridgeName)),
       advertisedDevices: interfaces
         .filter(({ addresses6 }) => addresses6?.some(({ isAdvertised }) => isAdvertised))

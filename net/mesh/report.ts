@@ -1,4 +1,7 @@
-/** Tracks the mesh's status: the current error, which is notified once, and the repair counts. */
+/**
+ * Holds the status of overlay networking: the current error and the repair counts. Each distinct error is sent to the
+ * main thread only once.
+ */
 import { reasonOf } from "../../core/errors.ts";
 import type { DriftCounts } from "./kernel/drift.ts";
 import type { MeshStatus } from "./mesh.ts";
@@ -6,13 +9,16 @@ import type { MeshOutput } from "./protocol.ts";
 
 export type Report = {
   fail(error: unknown): void;
-  /** Records a completed round, with its IPv6 error and skipped entries, if any. */
+  /**
+   * Records a completed reconciliation. `problem` is its IPv6 error, if any, and `conflicts` describes the entries that
+   * it skipped.
+   */
   roundCompleted(problem: string | undefined, conflicts: readonly string[]): void;
   repaired(counts: DriftCounts): void;
   status(): Pick<MeshStatus, "repairs" | "lastError" | "hasConflicts">;
 };
 
-/** Creates a status without errors or repairs. */
+/** Creates the overlay networking status, initially without errors or repairs. */
 export function createReport(notify: (output: MeshOutput) => void): Report {
   let lastError: string | undefined;
   let hasConflicts = false;

@@ -1,25 +1,34 @@
-/** Runs the mesh's reconciliation rounds one at a time, in order, and debounces the rounds triggered by changes. */
+/**
+ * Runs overlay networking reconciliations ("rounds") one at a time, in order, and debounces the reconciliations that
+ * changes trigger.
+ */
 
 /** The debounce delay for changes, and its upper bound under continuous changes. */
 const DEBOUNCE_MS = 40;
 const DEBOUNCE_MS_MAX = 200;
 
 export type Rounds = {
-  /** Queues a round and resolves after it has run. Does not queue it again if a round with this name is waiting. */
+  /**
+   * Queues a reconciliation and resolves after it has run. If one with the same name is already waiting, no second one
+   * is queued.
+   */
   add(name: string, round: () => Promise<void>): Promise<void>;
-  /** Schedules a debounced round after a change. */
+  /** Schedules a debounced reconciliation after a change. */
   change(): void;
-  /** Cancels the pending debounced round. */
+  /** Cancels the reconciliation that `change()` scheduled, if it has not been queued yet. */
   dropChange(): void;
-  /** Resolves once all rounds queued so far have run. */
+  /** Resolves once all reconciliations queued so far have run. */
   done(): Promise<void>;
-  /** Reports whether a round is queued or being debounced. */
+  /** Returns true if a reconciliation is queued or waiting for the debounce delay. */
   isWaiting(): boolean;
-  /** Ignores further changes. Rounds that are already queued still run. */
+  /** Makes further calls of `change()` do nothing. Reconciliations that are already queued still run. */
   stop(): void;
 };
 
-/** Creates the queue. `onChange` is the round to run after a change, and `fail` receives errors thrown by rounds. */
+/**
+ * Creates the queue of reconciliations. `onChange` is the reconciliation to run after a change, and `fail` receives any
+ * error that a reconciliation throws.
+ */
 export function createRounds(
   onChange: () => Promise<void>,
   fail: (error: unknown) => void,

@@ -1,7 +1,7 @@
 /**
  * Programs the kernel state that all backends share: devices, addresses, neighbours, routes, policy rules, sysctls,
- * bridge ports and the iptables accepts. `kernel/diff.ts` and `kernel/firewall.ts` compute the commands. It remembers
- * which bridges and ports it has configured, to distinguish new ones from drift.
+ * bridge ports and the iptables accept rules. `kernel/diff.ts` and `kernel/firewall.ts` compute the commands. It
+ * remembers which bridges and ports it has configured, so that setting up a new one is not counted as a repair.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { commandReaders, errorSummary, errorLinesOf, type RunCommand } from "./backends/backend.ts";
@@ -42,24 +42,32 @@ import type { MeshPlan } from "./plan/plan.ts";
 export type Routing = {
   interfaces(): Promise<Interface[]>;
   /**
-   * Reads the routing state. IPv6 is read if `hasIpv6` is set or an earlier run left IPv6 addresses.
+   * Reads the routing state from the kernel. IPv6 is included if `hasIpv6` is set or an earlier agent process left IPv6
+   * addresses.
    * @throws {ClusterError} unavailable if the state cannot be read.
    */
   observe(hasIpv6: boolean): Promise<RoutingState>;
   /**
-   * Applies the plan: adds objects, calls `filter` to update the filter rules, then removes obsolete objects.
+   * Turns the kernel's routing state (`found`) into the desired state (`plan`): adds objects, calls `filter` to update
+   * the filter rules, then removes obsolete objects.
    * @throws {ClusterError} unavailable with the first error, after attempting all commands.
    */
   apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<DriftCounts>;
-  /** Sets sysctls and bridge flags that differ from the plan. Returns how many had drifted after being set earlier. */
+  /**
+   * Sets the sysctls and bridge flags that differ from the desired values. Returns how many of them had been set before
+   * and were since changed by other software.
+   */
   repairSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
-  /** Enables hairpin mode on the ports of shoal's bridges. Returns how many had drifted after being set earlier. */
+  /**
+   * Enables hairpin mode on the ports of shoal's bridges. Returns the number of ports that had hairpin mode before and
+   * lost it.
+   */
   repairPorts(): Promise<number>;
   repairFirewall(
     dataPathPort: number,
     backendRules: readonly string[],
     hasIpv6: boolean,
-    /** Additional INPUT accepts, for IPv4 only. */
+    /** Additional accept rules for the IPv4 INPUT chain. */
     rules4?: readonly string[],
   ): Promise<number>;
   wipe(dataPathPort: number): Promise<void>;
@@ -78,7 +86,7 @@ export function kernelRouting(run: RunCommand): Routing {
 
   const { read, readOfDevice, batch, interfaces, observe } = createCommands(run);
 
-  /** IPv6 accepts were added, and must be removed when the last IPv6 network goes. */
+  /** True if accept rules were added to ip6tables. They must be removed when the last IPv6 network is deleted. */
   let hasFirewall6 = false;
   const mendFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
     if (!isWanted && !hasFirewall6) return 0;
@@ -96,7 +104,7 @@ export function kernelRouting(run: RunCommand): Routing {
 
   const mendFilter = (plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool: "iptables", table: "filter", plan });
-  /** Optional, because a kernel without the raw table has no rules there to bypass. */
+  /** Edits the raw table. A missing table is not an error, because there are then no Docker rules in it to bypass. */
   const mendRaw = (tool: SharedChainsEdit["tool"], plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool, table: "raw", plan, isOptional: true });
 
@@ -129,7 +137,8 @@ export function kernelRouting(run: RunCommand): Routing {
       };
       await attempt(() => batch("ip", steps.ip, false));
       await attempt(() => batch("bridge", steps.bridge, false));
-      // IPv6 may be disabled by default for new devices, or may have been turned off by hand.
+      // Enable IPv6 on each device that is about to get an address. It may be disabled by default for new devices, or
+      // may have been turned off manually.
       const allowed = steps.ip6.flatMap((line) => /^addr .* dev (\S+)/.exec(line)?.[1] ?? []);
       if (allowed.length > 0) {
         const keys = allowed.map((device) => `net.ipv6.conf.${device}.disable_ipv6=0`);
@@ -160,7 +169,8 @@ export function kernelRouting(run: RunCommand): Routing {
       const unfiltered = plan.filter.hasBrNetfilter
         ? found.filter(({ name, isFiltered }) => isBridgeName(name) && isFiltered === false)
         : [];
-      // Use the per-bridge flags. The host-wide sysctl would also filter the bridges of virtual machines.
+      // Enable netfilter with per-bridge flags. The host-wide sysctl would also filter unrelated bridges, such as those
+      // of virtual machines.
       await batch(
         "ip",
         unfiltered.map(
@@ -222,7 +232,8 @@ function createCommands(run: RunCommand) {
     if (lines.length === 0) return;
     const argv = [...tool.split(" "), "-force", "-batch", "-"];
     const result = await run(argv, `${lines.join("\n")}\n`);
-    // IPv6 commands may name a bridge that was just deleted. Its link event will trigger another round.
+    // Ignore "Cannot find device" for IPv6 commands, which may name a bridge that was just deleted. The deletion's link
+    // event triggers another reconciliation.
     const isGone = (line: string) => tool === "ip -6" && line.includes("Cannot find device");
     const serious = errorLinesOf(result).filter(
       (line) =>

@@ -1,14 +1,18 @@
 /**
- * Edits iptables chains that the engine, firewall tools and the administrator edit too.
+ * Edits iptables chains that Docker, firewall tools and the administrator also edit.
  *
- * A listing is stale as soon as it is read, so rules are deleted by content, never by number, and all commands
- * planned from one listing form one transaction. A transaction that no longer fits the chains changes nothing. An
- * insert by number can misplace only the inserted rule, and the listing that follows each transaction finds that.
+ * The chains can change at any time after they are listed. Rules are therefore deleted by content, never by number, and
+ * all commands computed from one listing run as one transaction, which fails as a whole if it no longer applies. An
+ * insert by number can only misplace the inserted rule, and the chains are listed again after each transaction to
+ * detect that.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { errorSummary, type RunCommand } from "./backends/backend.ts";
 
-/** Transactions per edit. If another program keeps changing the chains, the next periodic check continues. */
+/**
+ * The maximum number of iptables transactions per edit. If another program keeps changing the chains, the next periodic
+ * check tries again.
+ */
 const ATTEMPTS_MAX = 3;
 
 export type SharedChainsEdit = {
@@ -16,12 +20,13 @@ export type SharedChainsEdit = {
   table: "filter" | "raw";
   /** Returns the commands that are still needed, given the output of `iptables -S` for the table. */
   plan(listing: string): string[][];
-  /** Skip the edit if the host lacks the command or the table. */
+  /** True to skip the edit, instead of failing, if the host lacks the command or the table. */
   isOptional?: boolean;
 };
 
 /**
- * Applies the plan until it has no more commands, and returns the number of commands that took effect.
+ * Repeatedly lists the table and runs the commands that `edit.plan` returns, until it returns none. Returns the number
+ * of commands that took effect.
  * @throws {ClusterError} unavailable when the table cannot be listed or the last transaction failed.
  */
 export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit): Promise<number> {
@@ -29,7 +34,8 @@ export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit):
   let count = 0;
   let failure: string | undefined;
   for (let attempt = 1; attempt <= ATTEMPTS_MAX; attempt++) {
-    // The iptables back-end keeps a chain per group of peers in the raw table: only the shared chain is listed.
+    // In the raw table, list only PREROUTING. The whole table can be large, because the iptables backend keeps a chain
+    // there for each group of peers.
     const list = [tool, "-w", ...(table === "raw" ? ["-t", "raw", "-S", "PREROUTING"] : ["-S"])];
     const listed = await run(list);
     if (listed.code !== 0) {

@@ -1,6 +1,7 @@
 /**
- * Deletes stale conntrack entries, such as those to removed tasks. Otherwise clients keep sending to the old target
- * until they time out. Rounds report their changes here, and one conntrack scan handles all pending changes.
+ * Deletes stale conntrack entries (flows), such as entries that lead to removed tasks. Otherwise clients keep sending
+ * to the old task until they time out. Each reconciliation reports its changes here, and one scan of the conntrack
+ * table handles all pending changes.
  */
 import { reasonOf } from "../../core/errors.ts";
 import {
@@ -21,34 +22,50 @@ import type { Family, FilterPlan, MeshPlan } from "./plan/plan.ts";
 const PENDING_ADDRESSES_MAX = 4_096;
 
 export type StaleFlows = {
-  /** Deletes the flows to task attachments that were removed from the plan. */
+  /**
+   * Deletes the conntrack entries of task addresses that no longer exist. Each item of `legs` has the form
+   * `address@nodeId@taskId`.
+   */
   attachmentsRemoved(legs: readonly string[]): void;
-  /** Call after each round, to clean up after tasks that are no longer ready and ports that have changed. */
+  /**
+   * Deletes the stale conntrack entries of tasks that are no longer ready and of published ports that have changed.
+   * Call this after each reconciliation.
+   */
   served(plan: MeshPlan, interfaces: readonly Interface[]): void;
   /** Call after repairing NAT rules, to delete the UDP flows that started while the rules were missing. */
   rulesRepaired(plan: MeshPlan, interfaces: readonly Interface[]): void;
-  /** Deletes flows to overlay addresses that no task has. An earlier run may have exited before deleting them. */
+  /**
+   * Deletes conntrack entries that lead to overlay addresses that no task has. An earlier agent process may have exited
+   * before deleting them.
+   */
   sweep(plan: MeshPlan): Promise<void>;
   isBusy(): boolean;
   stop(): void;
 };
 
-/** Creates the cleaner. `fail` is called once for each new error. */
+/** Creates the cleaner of stale conntrack entries. `fail` is called once for each new error. */
 export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => void): StaleFlows {
   const toForget = new Map<string, "all" | "over">();
   /**
-   * Queries for UDP flows that started before their published port had tasks. NAT is decided on a flow's first packet,
-   * so a client that keeps sending from one port would never reach a task.
+   * Pending conntrack queries for UDP flows that started before their published port had any tasks. These flows must be
+   * deleted: NAT is decided on a flow's first packet, so a client that keeps sending from the same port would never
+   * reach a task.
    */
   const reopened: FlowQuery[] = [];
-  /** Queries for UDP flows that started while the NAT rules were missing. Each repair replaces the previous queries. */
+  /**
+   * Pending conntrack queries for UDP flows that started while the NAT rules were missing and must be deleted. Each
+   * repair of the rules replaces this list.
+   */
   let afterMend: FlowQuery[] = [];
-  /** Queries for flows through ports that were unpublished or moved to another service. */
+  /**
+   * Pending conntrack queries for flows through ports that were unpublished or moved to another service. `wayTo`
+   * classifies a flow's target: a reachable task, an unreachable task (`lost`), or not a task (`others`).
+   */
   const closed: { asked: FlowQuery; wayTo(address: string): "task" | "lost" | "others" }[] = [];
   let knownLegs: MeshPlan["legs"] = [];
-  /** The addresses of this node's ready tasks after the last round. */
+  /** The addresses of this node's ready tasks as of the last reconciliation. */
   let ownReady: MeshPlan["ready"] = [];
-  /** The published ports after the last round. */
+  /** The published ports as of the last reconciliation. */
   let known: Record<Family, Published> = { ipv4: NOTHING_PUBLISHED, ipv6: NOTHING_PUBLISHED };
   let problem: string | undefined;
   let isForgetting = false;
@@ -68,8 +85,8 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
     for (const asked of wanted) await flows.delete(await flows.findByDestination(asked));
     for (const { asked, wayTo } of closed.splice(0)) {
       const left = await flows.findByDestination(asked);
-      // Keep TCP connections while their task is reachable; they end with it. UDP flows would never end, so delete
-      // them.
+      // Keep a TCP connection while its task is still reachable, since it closes when the task stops. Always delete UDP
+      // flows to tasks, because they would never expire while the client keeps sending.
       const isDone = (flow: Flow) => {
         const way = wayTo(flowSource(flow));
         return way === "lost" || (way === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
@@ -95,8 +112,9 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
   };
 
   /**
-   * Queues the closed flows of local tasks that are no longer ready. When such a container exits, Docker deletes its
-   * flows in a way that can hit live connections (see flows.ts), so it should find as few as possible.
+   * For local tasks that are no longer ready, queues the conntrack entries of closed connections for deletion. When the
+   * container exits, Docker deletes any remaining entries with a method that can hit other tasks' live connections (see
+   * flows.ts), so as few as possible should remain.
    */
   const noteReady = ({ ready }: MeshPlan) => {
     const [gone] = differenceOf(ownReady, ready);
@@ -123,7 +141,8 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
       if (gone.length === 0) continue;
       const asked = { family, addresses, ports: new Set(gone), isTranslated: true };
       const ways = reachableAddresses(family, plan);
-      // A standalone container may publish the same port. Its connections must be left alone.
+      // Collect the task addresses, so that only flows to tasks are deleted. A standalone container may publish the
+      // same port, and its connections must be left alone.
       const tasks = new Set([...knownLegs, ...plan.legs].map((leg) => leg.split("@")[0]));
       const wayTo = (address: string) => {
         if (!tasks.has(address)) return "others";
@@ -172,7 +191,10 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
 }
 
 type Published = {
-  /** The plan's list from which the other fields were computed. Plans reuse the same array while it is unchanged. */
+  /**
+   * The list of published ports from which the other fields were computed. The same array object is reused while the
+   * ports are unchanged, so an identity check detects changes.
+   */
   ports: FilterPlan["ports"];
   serviceOf: ReadonlyMap<string, string>;
   servedUdp: ReadonlySet<string>;

@@ -1,4 +1,7 @@
-/** Saves the endpoint table shortly after each change. The mesh and the DNS thread start from this file. */
+/**
+ * Saves the endpoint table to disk shortly after each change. After a restart, overlay networking and the DNS server
+ * start from this file.
+ */
 import { type MeshTable, saveTable } from "../endpoints/table.ts";
 
 const SAVE_DELAY_MS = 1_000;

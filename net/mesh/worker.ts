@@ -1,4 +1,4 @@
-/** The mesh worker thread. It dispatches the messages of `protocol.ts` to a `Mesh`. */
+/** The overlay networking (mesh) worker thread. It dispatches the messages of `protocol.ts` to a `Mesh`. */
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
 import { createDnsLink } from "../dns/link.ts";
@@ -7,13 +7,16 @@ import type { MeshResponse, MeshInput, MeshOutput } from "./protocol.ts";
 
 /** Runs the mesh worker in the current thread. Call once, from the worker's entry file. */
 export function startMeshWorker(): void {
-  // Later messages await this promise, which keeps them in order.
+  // The startup promise created by `init`. All later messages await it, which keeps them in order.
   let starting: Promise<Mesh> | undefined;
   const running = () => {
     assert(starting !== undefined, "The first message to the mesh worker must be init");
     return starting;
   };
-  /** Ignores the notification if the mesh failed to start. The reply to `init` has already reported that error. */
+  /**
+   * Runs `act` once the mesh has started. If startup failed, does nothing, because the reply to `init` has already
+   * reported the error.
+   */
   const ifRunning = async (act: (mesh: Mesh) => void) => {
     const mesh = await running().catch(() => undefined);
     if (mesh) act(mesh);

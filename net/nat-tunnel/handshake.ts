@@ -1,8 +1,11 @@
 /**
- * The NAT tunnel's handshake. Its messages are unencrypted JSON:
+ * The NAT tunnel's handshake between a dialer (the node behind NAT) and a listener. Its four messages are unencrypted
+ * JSON:
  *
- *     dialer ── ask ──▶ listener ── may (cookie bound to the dialer's address) ──▶ dialer
- *     dialer ── hello (signed: key, number, cookie) ──▶ listener ── welcome (signed: key, number) ──▶ dialer
+ * 1. `ask`: the dialer requests a cookie.
+ * 2. `may`: the listener returns a cookie that is bound to the dialer's address.
+ * 3. `hello`: the dialer sends its public key, a session number and the cookie, signed.
+ * 4. `welcome`: the listener sends its public key and a session number, signed.
  *
  * Both sides then derive the session keys with X25519 (`seal.ts`). The listener activates the session when the dialer's
  * first encrypted packet arrives.
@@ -38,13 +41,19 @@ import {
 
 const RETRY_MS_MIN = 1_000;
 const RETRY_MS_MAX = 16_000;
-/** Limits on the hellos verified per second, in total and per peer. Each costs 1.5 ms of CPU. */
+/**
+ * Limits on the `hello` handshake messages verified per second, in total and per peer. Verifying a signature costs 1.5
+ * ms of CPU.
+ */
 const HELLOS_PER_SECOND = 100;
 const HELLOS_PER_PEER = 5;
 const HELLO = SIGNATURE_LABELS.natTunnelHello;
 const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
 const MESSAGE_BYTES_MAX = 8_192;
-/** Pads an `ask` to the length of its reply, so that the listener cannot be used for amplification. */
+/**
+ * A dummy cookie that pads the first handshake message (`ask`) to the length of its reply, so that the listener cannot
+ * be used for traffic amplification.
+ */
 const NO_PROOF = "0".repeat(COOKIE_LENGTH);
 
 const shortText = z.string().max(256);
@@ -57,13 +66,14 @@ const messages = z.union([
     z.object({ type: z.literal("hello"), ...signedMessageSchema.shape }),
     z.object({ type: z.literal("welcome"), ...signedMessageSchema.shape }),
   ]),
-  // Reports an unknown session number. It has no type, to stay shorter than any packet that triggers it.
+  // Tells the sender of a packet that its session number is unknown. This message has no `type` field, so that it is
+  // shorter than any packet that triggers it and cannot amplify traffic.
   z.object({ type: z.undefined().optional(), lost: number }),
 ]);
 type Message = z.infer<typeof messages>;
 /**
- * The signed part of a hello or welcome. `number` is the session number for packets to the sender, `salt` is unique to
- * the handshake, and `proof` is the cookie, which a welcome repeats.
+ * The signed content of the `hello` and `welcome` handshake messages. `number` is the session number to use in packets
+ * to the sender. `salt` is unique to the handshake. `proof` is the address validation cookie, which `welcome` echoes.
  */
 const offers = z.object({
   from: shortText,
@@ -82,7 +92,7 @@ export type Handshakes = {
   receive(data: Buffer, from: UdpEndpoint): void;
   /** Notifies the sender of a packet that its session number is unknown here. */
   reportLost(sessionNumber: number, to: UdpEndpoint): void;
-  /** Resets the total rate limit. Call once per second. */
+  /** Resets the limit on handshakes verified across all peers. Call once per second. */
   resetLimit(): void;
   /** Resets the peer's rate limit, and starts or retries its handshake if one is due. Call once per second. */
   tickPeer(peer: PeerState, nowMs: number): void;
@@ -167,7 +177,8 @@ export function createHandshakes(state: TunnelState): Handshakes {
     activateSession(state, session);
     sendPacket(state, session, KEEPALIVE);
   };
-  // A `lost` message is unauthenticated, so it only starts a handshake and never drops the session.
+  // Handles a peer's report that it does not know a session. The report is unauthenticated and could be forged, so it
+  // only starts a new handshake and never drops the existing session.
   const onLost = (remoteNumber: number, from: UdpEndpoint) => {
     for (const peer of state.peers.values()) {
       const { session, handshake, place } = peer;

@@ -1,9 +1,9 @@
 /**
- * The NAT tunnel's I/O: a tun device that receives the mesh's packets for tunnelled peers, and a UDP socket. One thread
- * waits on both with poll(2), which avoids an event-loop iteration per packet.
+ * The NAT tunnel's I/O: a tun device that receives the overlay packets for tunnelled peers, and a UDP socket. One
+ * thread waits on both with poll(2), which avoids an event-loop iteration per packet.
  *
- * The device persists when the agent exits, so its packets are dropped. Without the device they would follow the
- * default route in plaintext.
+ * The device is kept when the agent exits, so that packets routed to it are dropped. Without the device they would
+ * follow the default route in plaintext.
  */
 import { constants, openSync } from "node:fs";
 import { dlopen, FFIType, ptr } from "bun:ffi";
@@ -136,7 +136,7 @@ async function prepareDevice({ index, mtu }: TunnelHostOptions): Promise<void> {
   await run(["ip", "tuntap", "add", "dev", NAT_TUNNEL_DEVICE, "mode", "tun"]);
   const lines = [
     `link set ${NAT_TUNNEL_DEVICE} mtu ${mtu} up`,
-    // Reverse-path filtering drops packets from a device that has no address.
+    // Give the device an address, because reverse-path filtering drops packets from a device that has none.
     `addr replace ${natTunnelAddress(index)}/32 dev ${NAT_TUNNEL_DEVICE}`,
     ...NAT_TUNNEL_SUBNETS.map((subnet) => `route replace ${subnet} dev ${NAT_TUNNEL_DEVICE}`),
   ];

@@ -1,20 +1,24 @@
 /**
- * Allocates session numbers, which start each encrypted packet and select its session. There are 32,768, and a peer
- * uses at most four. If a listener runs out, sessions share numbers and decryption identifies the right session.
+ * Allocates the NAT tunnel's session numbers. Each encrypted packet starts with a number that identifies its session.
+ * There are 32,768 numbers, and each peer uses at most four. If they run out, several sessions share a number, and the
+ * receiver tries to decrypt with each.
  */
 
 /** Session numbers have the top bit set, which distinguishes packets from JSON handshake messages. */
 export const SESSION_NUMBER_MIN = 0x8000;
 export const SESSION_NUMBER_MAX = 0xffff;
-/** With half of the numbers free, 20 random attempts fail about once in a million. */
+/**
+ * The number of random attempts to find an unused session number. With half of the numbers free, all 20 fail about once
+ * in a million.
+ */
 const TRIES = 20;
 
 export type SessionRegistry<Held> = {
-  /** Returns a random number, unused if possible. */
+  /** Returns a random session number, unused if possible. */
   choose(): number;
   add(one: Held): void;
   delete(one: Held): void;
-  /** Returns the sessions with this number. Those whose peer is at `place` come first. */
+  /** Returns the sessions that have this number. Sessions whose remote UDP address equals `place` come first. */
   having(number: number, place: Buffer): readonly Held[];
   all(): Held[];
 };

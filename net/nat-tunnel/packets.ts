@@ -17,8 +17,9 @@ const IPV4 = 0x0800;
 const IPV6 = 0x86dd;
 
 /**
- * Returns the destination node index and the inner packet, or undefined if this is not a VXLAN packet from the local
- * mesh. The source must be the host's own address, which rejects packets forged by containers.
+ * Extracts the inner packet and the destination node's index from a VXLAN packet. Returns undefined if this host's
+ * VXLAN device did not send the packet. The source address must be the host's own, which rejects packets forged by
+ * containers.
  */
 export function innerPacket(
   outer: Buffer,
@@ -35,8 +36,8 @@ export function innerPacket(
 }
 
 /**
- * Returns a function that wraps a packet from node `from` in VXLAN headers for the local mesh. It writes to `into` and
- * returns the length, or 0 if the packet is not IP or does not fit.
+ * Returns a function that wraps a packet from the node with index `from` in VXLAN headers, for delivery to this host's
+ * VXLAN device. That function writes to `into` and returns the length, or 0 if the packet is not IP or does not fit.
  */
 export function outerWriter(host: { from: number; address: string; port: number }) {
   const head = Buffer.alloc(HEAD_BYTES);

@@ -1,8 +1,10 @@
 /**
- * Relays packets between two nodes behind different NATs through a listener that both have dialed.
+ * Relays packets between two nodes behind different NATs, through a publicly reachable node (the listener) to which
+ * both have a tunnel.
  *
- * A relayed packet starts with the byte RELAY_MARKER and a two-byte node index: the destination on the way to the
- * listener, the source on the way from it. The listener decrypts the packet and encrypts it again.
+ * A relayed packet starts with the byte RELAY_MARKER and a two-byte node index. The index is the destination in packets
+ * sent to the listener, and the source in packets sent by it. The listener decrypts each packet and encrypts it again
+ * for the destination.
  */
 import {
   isAlive,
@@ -15,7 +17,7 @@ import {
 
 /** Another relay is chosen after this long without a reply through the current relay. */
 const RELAY_TIMEOUT_MS = 5_000;
-/** An IP packet starts with its version, 4 or 6, so it never starts with this byte. */
+/** The first byte of a relayed packet. It cannot be confused with an IP packet, which starts with version 4 or 6. */
 const RELAY_MARKER = 0xf0;
 const RELAY_HEADER_BYTES = 3;
 
@@ -53,7 +55,10 @@ function sendWithHeader(
   sendPacket(state, session, marked);
 }
 
-/** Returns the session with the peer's current relay, or with the next live listener if that relay has timed out. */
+/**
+ * Returns the tunnel session with the node that relays packets to `peer`. If the current relay has timed out, switches
+ * to the next publicly reachable node that has a live session.
+ */
 function chooseRelay(state: TunnelState, peer: PeerState): Session | undefined {
   const last = peer.relay;
   const current = last && !hasTimedOut(state, last) ? last.listener.session : undefined;
@@ -70,7 +75,10 @@ function chooseRelay(state: TunnelState, peer: PeerState): Session | undefined {
   return listener?.session;
 }
 
-/** The node with the greater ID adopts the other node's relay, so both directions settle on the same relay. */
+/**
+ * Records that a packet from `peer` arrived through the relay `listener`. If the two nodes use different relays, the
+ * node with the greater ID switches, so that both directions end up on the same relay.
+ */
 function noteRelayReply(state: TunnelState, peer: PeerState, listener: PeerState): void {
   const { relay } = peer;
   const canAdopt = !relay || relay.listener === listener || hasTimedOut(state, relay);

@@ -4,7 +4,8 @@
  *
  * Layout: receiver's session number (2 bytes) │ counter (4) │ ciphertext │ tag (16)
  *
- * With IP and UDP headers, this 22-byte overhead equals VXLAN's 50 bytes, so the overlay MTU is unchanged.
+ * These 22 bytes plus the IP and UDP headers add up to 50 bytes, the same overhead as VXLAN, so the overlay MTU is
+ * unchanged.
  */
 import {
   createCipheriv,

@@ -9,7 +9,7 @@ import { deriveSessionKeys, createOpener, createSealer, type KeyPair } from "./s
 
 /** A session is considered down after this long without a packet, which is two unanswered keepalives. */
 const IDLE_TIMEOUT_MS = 45_000;
-/** The dialer starts a new handshake when its session is this old. */
+/** The node that opened a tunnel session starts a new handshake, to replace the keys, when the session is this old. */
 export const REKEY_MS = 30 * 60_000;
 /** Both sides drop a session at this age. */
 const SESSION_LIFETIME_MS = 2 * REKEY_MS;
@@ -26,7 +26,7 @@ export type TunnelPeer = {
   index: number;
   /** The address that the peer listens on. Absent if the peer is behind NAT. */
   place?: UdpEndpoint;
-  /** Both this node and the peer are behind NAT, so a third node relays their packets. */
+  /** True if both this node and the peer are behind NAT, so that a third node must relay their packets. */
   isFar?: boolean;
 };
 
@@ -54,18 +54,21 @@ export type Session = {
   expiresMs: number;
 };
 
-/** This node's contribution to a handshake. */
+/** This node's ephemeral key pair and chosen session number for one handshake. */
 export type LocalKeys = { pair: KeyPair; number: number };
 
 export type PeerState = TunnelPeer & {
   session?: Session;
   /** The replaced session, kept for packets in flight. */
   previous?: Session;
-  /** The session created by the peer's last hello. The first packet that uses it activates it. */
+  /**
+   * The session created by the peer's last `hello` handshake message. It becomes the current session when the first
+   * packet encrypted with it arrives.
+   */
   pending?: Session;
-  /** The salt of the peer's last hello, used to ignore duplicates. */
+  /** The salt of the peer's last `hello` handshake message, used to ignore duplicates of that message. */
   lastSalt?: string;
-  /** The number of hellos verified for this peer in the current second. */
+  /** The number of this peer's `hello` handshake messages verified in the current second, for rate limiting. */
   hellos: number;
   /** The outgoing handshake in progress. `local` is set once the hello has been sent. */
   handshake?: { salt: string; sentMs: number; waitMs: number; local?: LocalKeys };
@@ -75,7 +78,10 @@ export type PeerState = TunnelPeer & {
   relay?: Relay;
 };
 
-/** `waitingSinceMs` is the time of the first packet sent through the relay since the last one received from it. */
+/**
+ * The node (`listener`) that relays packets to a peer. `waitingSinceMs` is when the oldest still unanswered packet was
+ * sent through the relay.
+ */
 export type Relay = { listener: PeerState; waitingSinceMs?: number };
 
 export type TunnelState = {
@@ -83,7 +89,7 @@ export type TunnelState = {
   readonly sessions: SessionRegistry<Session>;
   nodeId: NodeId;
   tls?: TlsIdentity;
-  /** Keyed by node index. */
+  /** The tunnel's peers, keyed by node index. */
   peers: Map<number, PeerState>;
 };
 

@@ -1,6 +1,7 @@
 /**
- * The NAT tunnel carries mesh packets over UDP between two agents when at least one of them is behind NAT. The node
- * behind NAT dials, and the listener replies to the address of the dialer's newest authenticated packet.
+ * The NAT tunnel carries overlay packets over UDP between two agents when at least one of them is behind NAT. The node
+ * behind NAT (the dialer) opens the session. The other node (the listener) replies to the source address of the
+ * dialer's newest authenticated packet.
  *
  * - Every packet is encrypted and authenticated. A packet that fails authentication changes no state.
  * - Sessions expire, so a node whose certificate is no longer valid loses access within the session lifetime.
@@ -26,11 +27,14 @@ import {
   type TunnelState,
 } from "./sessions.ts";
 
-/** Shorter than 30 s, the earliest that routers drop an idle UDP mapping. */
+/** The keepalive interval. It must be below 30 s, because some routers drop an idle UDP mapping after that long. */
 const KEEPALIVE_MS = 20_000;
 
 export type NatTunnel = {
-  /** Replaces the list of peers. Unchanged peers keep their sessions. Every listener is contacted at once. */
+  /**
+   * Replaces the list of peers. Unchanged peers keep their sessions. A handshake starts immediately with each publicly
+   * reachable peer that needs one.
+   */
   setPeers(plan: { nodeId: NodeId; peers: readonly TunnelPeer[] }, tls: TlsIdentity): void;
   /** Sends a packet to the node with this index, or drops it if there is no session. */
   fromHost(index: number, packet: Buffer): void;
@@ -130,14 +134,16 @@ function receive(
     return opened !== undefined;
   });
   if (!session || !opened) {
-    // This agent has probably restarted, so the number is unused or belongs to another session.
+    // No session can decrypt the packet, probably because this agent has restarted. Tell the sender that its session is
+    // unknown, so that it starts a new handshake.
     if (!candidates.some(({ place }) => place.equals(from))) handshakes.reportLost(number, from);
     return;
   }
   const { packet, isNewest } = opened;
   const { peer } = session;
   session.receivedMs = state.deps.nowMs();
-  // Only a dialer's address can change. Reordered packets are ignored here: they may come from its old address.
+  // Follow the address changes of a peer behind NAT (a peer without a fixed `place`). Use only the newest packet for
+  // this, because a reordered packet may come from the old address.
   if (isNewest && !peer.place && !session.place.equals(from)) session.place = Buffer.from(from);
   if (peer.pending === session) activateSession(state, session);
   if (packet.length > 0) routePacket(state, peer, packet);

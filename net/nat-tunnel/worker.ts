@@ -10,9 +10,15 @@ import { innerPacket, outerWriter } from "./packets.ts";
 import { createNatTunnel } from "./tunnel.ts";
 
 export type NatTunnelInput =
-  /** Notification with the current plan. Only `peers` may change; any other change needs a new thread. */
+  /**
+   * A notification with the tunnel's current configuration. Only `plan.peers` may change; any other change to `plan`
+   * needs a new thread.
+   */
   | { type: "follow"; plan: NatTunnelPlan; tls: TlsIdentity }
-  /** Stops the thread and replies `done`. `isOver` also deletes the tun device; otherwise the next thread reuses it. */
+  /**
+   * Stops the thread, which replies `done`. If `isOver` is true, the tun device is deleted too. Otherwise the next
+   * thread reuses the device.
+   */
   | { type: "stop"; isOver: boolean };
 export type NatTunnelResponse = { type: "done" };
 export type NatTunnelOutput =
@@ -25,7 +31,9 @@ export type NatTunnelOutput =
 const TICK_MS = 1_000;
 /** The interval for checking and repairing the tun device. */
 const DEVICE_CHECK_MS = 5_000;
-/** The poll timeout. It bounds the delay of messages to this thread and sets the idle wake-up rate. */
+/**
+ * The poll(2) timeout. While there is no traffic, the thread wakes this often to handle messages from the main thread.
+ */
 const WAIT_MS = 200;
 /** Under load, the thread yields to handle messages at this interval. */
 const TIME_SLICE_MS = 20;
@@ -93,7 +101,8 @@ export function startNatTunnelWorker(): void {
         server.notify({ type: "failed", message: String(error) });
       })
       .finally(() => {
-        // Descriptors outlive the thread, and the next thread needs the port and the device.
+        // Close the socket and the tun device explicitly. File descriptors stay open when a thread exits, and the next
+        // thread needs the same port and device.
         host?.close();
         host = undefined;
       });

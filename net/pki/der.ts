@@ -1,6 +1,7 @@
 /**
- * A minimal DER (ITU-T X.690) codec for reading names and for certificate requests. Certificates are always written by
- * @peculiar/x509 (issue.ts), because a mistake in custom encoding would be dangerous in signing code.
+ * A minimal DER (ITU-T X.690) codec, used to read certificate names and to read and write certificate signing requests.
+ * Certificates themselves are always written by @peculiar/x509 (issue.ts), because an encoding mistake there would be a
+ * security risk.
  */
 import { ClusterError } from "../../core/errors.ts";
 
@@ -17,7 +18,7 @@ export const DER_TAGS = {
 /** A tag-length-value element. `start` and `end` delimit the value, and `fullStart` is the offset of the tag. */
 export type DerElement = { tag: number; fullStart: number; start: number; end: number };
 
-/** Four length bytes are more than any certificate needs. */
+/** The maximum size of a DER length field. Four bytes are more than any certificate needs. */
 const LENGTH_BYTES_MAX = 4;
 
 /**

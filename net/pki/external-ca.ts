@@ -1,6 +1,6 @@
 /**
- * Requests certificates from an external CA that implements CFSSL's `sign` endpoint, over mutual TLS under the same
- * root.
+ * Requests certificates from an external CA that implements CFSSL's `sign` endpoint. The connection uses mutual TLS,
+ * with both certificates signed by the cluster's root CA.
  *
  * The response is not trusted. A certificate is accepted only if the root signed it directly, it has the requested key
  * and identity, and it allows both client and server auth. As in Swarm, the external CA chooses the lifetime and

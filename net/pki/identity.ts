@@ -3,9 +3,11 @@ import type { UnixMs } from "../../core/ids.ts";
 /**
  * A node's certificate, private key and trusted CA certificates, in PEM.
  *
- * `clock` corrects the time used to validate peers' certificates, and is absent if the host's clock is right.
- * `heardAtMs` is the last contact with a manager, set while none is reachable. Certificates cannot be renewed then, so
- * those that were valid at that time remain accepted (agent/node/offline/last-contact.ts).
+ * `clock` is the known error of the host's clock, which is corrected when validating peers' certificates. It is absent
+ * if the clock is right.
+ * `heardAtMs` is the time of the last contact with a manager, and is set only while no manager is reachable.
+ * Certificates cannot be renewed during an outage, so peer certificates that were valid at that time remain accepted
+ * (agent/node/offline/last-contact.ts).
  */
 export type TlsIdentity = {
   certificatePem: string;
@@ -20,7 +22,8 @@ export type ClockError = {
   /** How far the host's clock is ahead. Negative if it is behind. */
   aheadMs: number;
   /**
-   * The offset is estimated from the last known cluster time, so the corrected time must not be sent to other nodes.
+   * True if the offset is only an estimate based on the last known cluster time. The corrected time must then not be
+   * sent to other nodes.
    */
   isGuess?: boolean;
 };

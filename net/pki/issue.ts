@@ -197,7 +197,7 @@ export async function issueApiCertificate(options: {
   ca: CertificateAuthority;
   kind: "server" | "client";
   names: [string, ...string[]];
-  /** Additional subject attributes. `uris` become subject alternative names. */
+  /** `about` holds additional subject attributes, and `uris` additional subject alternative names. */
   about?: Record<string, string>;
   uris?: string[];
   lifetimeMs: number;
@@ -240,7 +240,8 @@ let lastIssuer: { der: Buffer; name: Name; keyId: string | undefined } | undefin
 function readIssuer(x509: X509Library, der: Buffer) {
   if (!lastIssuer?.der.equals(der)) {
     const certificate = new x509.X509Certificate(Uint8Array.from(der));
-    // Copied rather than computed: verifiers compare it with the CA's own identifier. Source: RFC 5280 §4.2.1.1.
+    // Copy the key identifier from the CA certificate instead of computing it, because verifiers require an exact
+    // match. Source: RFC 5280 §4.2.1.1.
     const keyId = certificate.getExtension(x509.SubjectKeyIdentifierExtension)?.keyId;
     lastIssuer = { der, name: certificate.subjectName, keyId };
   }

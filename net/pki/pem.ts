@@ -3,8 +3,8 @@ import { ClusterError } from "../../core/errors.ts";
 const LINE_LENGTH = 64;
 
 /**
- * PEM in one canonical form: 64 columns, LF, newline at the end, as Go's encoding/pem writes it.
- * The join token's digest is over these bytes, so every certificate is brought to this form first.
+ * Encodes DER as canonical PEM, as Go's encoding/pem writes it: 64 columns, LF line ends and a final newline. The CA
+ * digest in a join token is computed over these bytes, so every certificate is converted to this form first.
  */
 export function encodePem(label: string, der: Uint8Array): string {
   const lines: string[] = [`-----BEGIN ${label}-----`];

@@ -6,7 +6,10 @@ import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 
 /** The length of a cookie in hex digits. */
 export const COOKIE_LENGTH = 32;
-/** A cookie is valid until the end of the period after the one in which it was created. */
+/**
+ * The length of a cookie period. A cookie is valid in the period in which it was created and in the next, so for 30 to
+ * 60 s.
+ */
 const PERIOD_MS = 30_000;
 
 /** Creates a cookie issuer with a random secret. It accepts only its own cookies. */

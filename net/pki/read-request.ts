@@ -1,6 +1,7 @@
 /**
- * A fast path for reading the certificate requests that shoal's nodes create (`createKeyAndCsr`). It takes about 0.1 ms
- * instead of the library's 1 ms. Requests in any other form, or with a bad signature, are left to the library.
+ * A fast path for reading the certificate requests that shoal's nodes create (`createKeyAndCsr`). It takes about 0.1
+ * ms, compared with 1 ms for @peculiar/x509. Requests in any other form, or with a bad signature, are left to that
+ * library.
  */
 import { createPublicKey, type KeyObject, verify } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";

@@ -6,7 +6,10 @@ import type { NodeDescription, NodeRole } from "../../core/objects/node.ts";
 import { DER_TAGS, readDerChildren, readDerElement } from "./der.ts";
 import { decodeCertificates } from "./pem.ts";
 
-/** Organisational unit of each role. Source: SwarmKit ca/certificates.go, ManagerRole, WorkerRole. */
+/**
+ * The subject's organizational unit (OU) for each node role. Source: SwarmKit ca/certificates.go, ManagerRole,
+ * WorkerRole.
+ */
 export const ROLE_UNITS = { manager: "swarm-manager", worker: "swarm-worker" } as const;
 
 export type CertificateIdentity = {
@@ -107,9 +110,9 @@ export function isSignedBy(
 }
 
 /**
- * Verifies a newly issued certificate before the node uses it. With an invalid certificate, the node would lose its
- * connections and could not request another.
- * @throws {ClusterError} failed-precondition
+ * Verifies a newly issued certificate before the node starts using it. With an invalid certificate, the node would lose
+ * its connections and could not request a replacement.
+ * @throws {ClusterError} failed-precondition if the CAs did not sign it or it does not match the key.
  */
 export function checkNewCertificate({
   certificatePem,

@@ -52,7 +52,8 @@ export function verifySignedMessage<T>(
     const identity = own && identityOf(own);
     if (!own || !identity) return undefined;
     const { nodeId, notBeforeMs: beginMs } = identity;
-    // Check only the expiry, not the start of validity, as the RPC layer does for TLS.
+    // Check only the expiry. As with RPC connections, a certificate that is not valid yet is accepted, because that
+    // only indicates clock skew.
     const atMs = Math.max(beginMs, expiryCheckTimeMs(tls));
     const isTrue =
       isChainOf(chain, roots, atMs) &&

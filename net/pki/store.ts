@@ -109,7 +109,8 @@ function isPair(certificatePem: string, keyPem: string): boolean {
 }
 
 /**
- * Reads a key file. Returns undefined if it is missing or cannot be decrypted, since the other key file may be valid.
+ * Reads a private key file. Returns undefined instead of throwing if the file is missing or cannot be decrypted,
+ * because the caller tries both node.key and node.key.next.
  */
 function readKey(path: string, files: FileSealer): string | undefined {
   const stored = readText(path);

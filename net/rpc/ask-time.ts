@@ -1,7 +1,7 @@
 /**
- * Gets a trustworthy time from the cluster's CA. A manager has the CA sign a certificate for a newly generated key, and
- * the certificate's start date reveals the CA's time. The manager itself need not be trusted, because the holder of an
- * old node key cannot produce that signature. The certificate is then discarded.
+ * Gets a trustworthy time from the cluster's CA. The node generates a key and asks a manager for a certificate for it.
+ * The certificate's start date reveals the CA's current time, and the certificate is then discarded. The manager need
+ * not be trusted: an impostor with an old node key cannot produce the CA's signature.
  */
 import { X509Certificate } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
@@ -12,8 +12,8 @@ import { checkNewCertificate, readCertificate } from "../pki/read.ts";
 import { connectRpc } from "./client.ts";
 
 /**
- * The interval in which the certificate was signed. The cluster's own CA signed at `untilMs`; an external CA backdates
- * certificates by less, so it may have signed earlier.
+ * The time range in which the CA signed a certificate. The built-in CA backdates certificates by an hour, so it signed
+ * exactly at `untilMs`. An external CA backdates by less, so it may have signed earlier.
  */
 export type ProvenTime = { fromMs: UnixMs; untilMs: UnixMs };
 

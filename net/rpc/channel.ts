@@ -1,10 +1,11 @@
 /**
- * One end of an RPC conversation, independent of the transport: a TLS socket (connection.ts) or a relaying manager
- * (relayed.ts). It handles the hello and the shutdown, and dispatches responses to requests.ts and incoming calls to
- * serving.ts. The caller supplies the peer's verified identity.
+ * One end of an RPC connection, independent of the transport, which is either a TLS socket (connection.ts) or a
+ * relaying manager (relayed.ts). It handles the opening `hello` message and the shutdown, and dispatches responses to
+ * requests.ts and incoming calls to serving.ts. The caller supplies the peer's verified identity.
  *
  * 1. Every request settles: with a result, an error, a timeout, or `unavailable` when the connection closes.
- * 2. All queues are bounded. A peer that stops reading first loses notes and then its connection.
+ * 2. All queues are bounded. If a peer stops reading, one-way messages (notes) to it are dropped, and eventually the
+ *    connection is closed.
  * 3. No input from the peer causes an uncaught exception.
  */
 import {
@@ -31,18 +32,30 @@ import { createRequests, type Requests } from "./requests.ts";
 import { type Serving, type ServingOptions, createServing, encodeError } from "./serving.ts";
 import type { Writer } from "./writer.ts";
 
-/** `admit` is also called for the hello of a peer that has a certificate. */
+/**
+ * The options of an RPC channel. The inherited `admit` callback authorizes calls, and also the opening `hello` message
+ * of a peer that has a certificate.
+ */
 export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
   peer: PeerIdentity;
   side: "client" | "server";
   writer: Writer;
-  /** The size limit of a message that is reassembled from parts. */
+  /** The size limit of a message that is reassembled from fragments. */
   bytesMax: number;
-  /** The feature level that this end announces. @default OWN_LEVEL */
+  /**
+   * The feature level that this node announces, a number that identifies which cluster features its version supports.
+   * @default OWN_LEVEL
+   */
   level?: number;
-  /** Supplies the time that is sent to the peer and the time it is compared with. @default the host's clock */
+  /**
+   * The clock used to measure skew: it supplies the time sent to the peer, and the local time that the peer's time is
+   * compared with. @default the host's clock
+   */
   clock?: ConnectionClock;
-  /** For a relayed peer: the hello that it sent to the relay. Otherwise the peer's first message must be a hello. */
+  /**
+   * For a peer connected through a relaying manager: the contents of the `hello` message that it sent to that manager.
+   * If absent, the peer's first message must be a `hello`.
+   */
   known?: PeerHello;
   localAddress?: string | undefined;
   setTick(tickMs: number): void;
@@ -50,7 +63,10 @@ export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
   onEnd(): void;
 };
 
-/** Each function returns undefined if the time is not known reliably. */
+/**
+ * The time to announce to the peer, and the local time to compare with the peer's announcement. Each function returns
+ * undefined if the time is not known reliably.
+ */
 export type ConnectionClock = { announcedMs(): number | undefined; nowMs(): number | undefined };
 
 export type PeerHello = { level: number; aheadMs?: number };
@@ -58,7 +74,7 @@ export type PeerHello = { level: number; aheadMs?: number };
 /** A connection with the operations that only its owner (server.ts, client.ts) may use. */
 export type OwnedConnection = {
   connection: RpcConnection;
-  /** Resolves when the peer's hello arrives, and rejects if the connection closes first. */
+  /** Resolves when the peer's opening `hello` message arrives, and rejects if the connection closes first. */
   opened: Promise<void>;
   /** Sends the error to the peer and closes the connection. */
   refuse(error: ClusterError): void;
@@ -66,7 +82,10 @@ export type OwnedConnection = {
 
 export type RpcChannel = OwnedConnection & {
   readonly isClosed: boolean;
-  /** The contents of the peer's hello, with default values until it arrives. */
+  /**
+   * The feature level and clock offset from the peer's opening `hello` message. Holds default values until that message
+   * arrives.
+   */
   readonly hello: PeerHello;
   /** Processes one encoded message from the peer. */
   take(payload: Uint8Array): void;
@@ -75,11 +94,14 @@ export type RpcChannel = OwnedConnection & {
 
 const HOST_CLOCK: ConnectionClock = { announcedMs: () => Date.now(), nowMs: () => Date.now() };
 
-/** Creates a channel. The client side sends its hello immediately. */
+/** Creates one end of an RPC connection. The client side immediately sends its opening `hello` message. */
 export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
   const { peer, side, writer, bytesMax, clock = HOST_CLOCK, known } = options;
   let isOpen = known !== undefined;
-  /** No request is served before the peer's hello has set this. */
+  /**
+   * The peer's feature level and clock offset. The initial value is a placeholder: no request is served until the
+   * peer's `hello` message has replaced it.
+   */
   let hello: PeerHello = known ?? { level: FIRST_LEVEL };
   let closedReason: string | undefined;
   let closeError: ClusterError | undefined;
@@ -206,7 +228,7 @@ export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
   };
 }
 
-/** Decodes the peer's messages, reassembles split notes, and dispatches each message by its kind. */
+/** Decodes the peer's messages, reassembles fragmented one-way messages, and dispatches each message by its kind. */
 function createReceiver(
   options: Pick<RpcChannelOptions, "writer" | "bytesMax"> & {
     requests: Requests;
@@ -299,7 +321,10 @@ function connectionClosedError(reason: string, code?: ErrorReason): ClusterError
   return new ClusterError("unavailable", `Connection closed: ${reason}`, { details });
 }
 
-/** Returns an error if the two ends share no protocol version. Its text makes sense on both nodes. */
+/**
+ * Returns an error if the two ends have no RPC protocol version in common. Both nodes log the same text, so it says
+ * "calling node" and "called node" instead of "this node".
+ */
 function protocolProblem(
   { oldest, newest }: ProtocolRange,
   side: RpcChannelOptions["side"],

@@ -27,7 +27,10 @@ const CHAIN_MAX = 5;
 export type ConnectOptions = {
   /** `host:port` or `[IPv6]:port`. */
   addr: string;
-  /** This node's certificate. A joining node has none, and passes the trusted root in `caCertificatePem` instead. */
+  /**
+   * This node's certificate and key. A joining node has none, and passes the trusted root in `caCertificatePem`
+   * instead.
+   */
   tls?: TlsIdentity;
   caCertificatePem?: string;
   /**
@@ -36,13 +39,19 @@ export type ConnectOptions = {
    * @default false
    */
   allowExpired?: boolean;
-  /** The total timeout for the TCP connection, the TLS handshake and the hello. */
+  /** The total timeout for the TCP connection, the TLS handshake and the exchange of `hello` messages. */
   timeoutMs: number;
   /** Fail if a different node responds at this address. */
   expectNodeId?: string;
-  /** Workers listen only in special cases, such as agent/node/offline/peer-health.ts. @default manager */
+  /**
+   * The role that the remote node must have. Workers accept connections only in special cases, such as health checks
+   * between nodes (agent/node/offline/peer-health.ts). @default manager
+   */
   expectRole?: NodeRole | "any";
-  /** Fail if the manager's feature level is lower (core/store/levels.ts). */
+  /**
+   * The minimum feature level that the manager's version must support (core/store/levels.ts). Connecting to an older
+   * manager fails.
+   */
   minLevel?: number;
   notes?: RpcNoteHandlers;
   /** The methods that the manager may call over this connection. @default none */
@@ -53,15 +62,16 @@ export type ConnectOptions = {
   onBytes?: (count: number) => void;
   /** The keepalive interval (keepalive.ts). */
   tickMs?: number;
-  /** The send queue size above which notes are dropped. @default 16 MiB */
+  /** The send queue size above which one-way messages (notes) are dropped. @default 16 MiB */
   queueBytesMax?: number;
 };
 
 /**
- * Connects to a node of this cluster, verifies its certificate and waits for its hello. Only the hello proves that the
- * server accepted this client: with TLS 1.3, a rejected client's handshake appears to succeed.
- * @throws {ClusterError} unavailable if the node is unreachable or a different node responds; deadline; unauthenticated
- * if either side rejects the other's certificate; or the server's own error.
+ * Connects to a node of this cluster, verifies its certificate and waits for its `hello` message. Only that message
+ * proves that the server accepted this client, because with TLS 1.3 the handshake appears to succeed even if the
+ * client's certificate is rejected.
+ * @throws {ClusterError} unavailable if the node is unreachable or a different node responds; deadline on timeout;
+ * unauthenticated if either side rejects the other's certificate; or the error that the server sent.
  */
 export async function connectRpc(options: ConnectOptions): Promise<RpcConnection> {
   const { addr, timeoutMs, tls, expectNodeId, expectRole = "manager" } = options;
@@ -72,7 +82,8 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
   const socket = await openSocket(addr, timeoutMs, {
     ...(tls ? contextOptions(tls) : {}),
     ca: trust.authorities.map((authority) => authority.toString()),
-    // inspectPeer() verifies the certificate instead, because the TLS library can only use the host's clock.
+    // Disable the TLS library's rejection, because it checks expiry against the host's clock, which may be wrong.
+    // inspectPeer() verifies the certificate below.
     rejectUnauthorized: false,
   });
   try {
@@ -103,7 +114,8 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
       ...(options.tickMs === undefined ? {} : { tickMs: options.tickMs }),
       ...(options.queueBytesMax === undefined ? {} : { queueBytesMax: options.queueBytesMax }),
     });
-    // Use a flag instead of comparing times afterwards, because a timer can fire slightly early.
+    // Record the timeout in a flag. Comparing the clock with the deadline afterwards would be unreliable, because a
+    // timer can fire slightly early.
     let isLate = false;
     const timer = setTimeout(
       () => {
@@ -185,9 +197,9 @@ export async function fetchRootCa(options: {
 }
 
 /**
- * Fetches the CA that the node at `addr` presents, without verifying it. Use it only for messages that a shared secret
- * already protects.
- * @throws {ClusterError} unavailable, deadline.
+ * Fetches the CA certificate that the node at `addr` presents, without verifying it. A connection that trusts this CA
+ * is unauthenticated, so use it only for messages that are encrypted with a shared secret.
+ * @throws {ClusterError} unavailable if the connection fails; deadline on timeout.
  */
 export async function fetchPresentedCa(options: {
   addr: string;
@@ -258,8 +270,9 @@ export function openSocket(
 }
 
 /**
- * The error is temporary: a manager that was powered off renews its certificate once it finds a leader or becomes one.
- * The other possible cause is a wrong clock on this host, which askTime() detects.
+ * Creates the error for a manager whose certificate has expired. The error is retryable, because a manager that was
+ * powered off renews its certificate once the cluster has a leader. The cause may also be a wrong clock on this host,
+ * which askTime() detects.
  */
 function expired(addr: string, ended: CertificateExpiry): ClusterError {
   return new ClusterError(
@@ -294,7 +307,8 @@ function connectError(addr: string, cause: unknown): ClusterError {
 /** Returns the server's certificate chain, leaf first. */
 function presentedChain(socket: TLSSocket): X509Certificate[] {
   const chain: X509Certificate[] = [];
-  // Unlike Node's types, Bun omits fields when there is no certificate and at the end of the chain.
+  // Node's types declare these fields as required, but Bun omits them when there is no certificate and at the end of
+  // the chain.
   let next: Partial<DetailedPeerCertificate> | undefined | null = socket.getPeerCertificate(true);
   while (next?.raw && chain.length < CHAIN_MAX) {
     const certificate = new X509Certificate(next.raw);

@@ -11,16 +11,17 @@ import type { ErrorBody, ErrorCode } from "../../core/errors.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
 
 /**
- * The range of protocol versions that this binary supports, sent in the hello. Two peers use the newest version that
- * both support. Raise `newest` for an incompatible change, and `oldest` once no older binary is in use.
+ * The range of RPC protocol versions that this binary supports, sent in the opening `hello` message. Two peers use the
+ * newest version that both support. Raise `newest` for an incompatible change, and `oldest` once no older binary is in
+ * use.
  */
 export const PROTOCOL: ProtocolRange = { oldest: 1, newest: 1 };
 export type ProtocolRange = { oldest: number; newest: number };
 
 export type RpcMessage =
   /**
-   * The first message in both directions. The server's hello confirms that it accepted the client's certificate. `atMs`
-   * is the client's host time, or the server's cluster time.
+   * The first message in both directions. The server's `hello` confirms that it accepted the client's certificate.
+   * `atMs` is the sender's current time: a client sends its host's clock, and a server sends the cluster time.
    */
   | { kind: "hello"; protocol: ProtocolRange; level: number; atMs?: number }
   | { kind: "request"; id: number; method: string; params: unknown }
@@ -32,8 +33,8 @@ export type RpcMessage =
   /** The last message, which gives the reason for closing. */
   | { kind: "bye"; error: ErrorBody }
   /**
-   * A fragment of a large message, for peers at CHUNKED_MESSAGES_LEVEL or above. Other messages may arrive between
-   * fragments.
+   * A fragment of a large message. It is sent only to peers whose version supports fragments (CHUNKED_MESSAGES_LEVEL).
+   * Other messages may arrive between fragments.
    */
   | { kind: "part"; isLast: boolean; bytes: Uint8Array };
 
@@ -84,7 +85,8 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
   const kind = KIND_NUMBERS[message.kind];
   switch (message.kind) {
     case "hello":
-      // 0.1.0 reads only the first version number and ignores the remaining elements.
+      // Keep this element order: version 0.1.0 reads the first protocol number as the only one, and ignores the
+      // elements that it does not know.
       return packr.pack([
         kind,
         message.protocol.oldest,
@@ -119,8 +121,8 @@ export function isConnectionControl(payload: Uint8Array): boolean {
 }
 
 /**
- * Returns a note's name without decoding its body, or `part` for a fragment. Returns undefined for other messages and
- * for names longer than 31 bytes, which no note has.
+ * Returns the name of an encoded one-way message (note) without decoding its body, or `part` for a message fragment.
+ * Returns undefined for all other messages. Only names of up to 31 bytes are recognized, which covers every note.
  */
 export function nameOfNote(payload: Uint8Array): string | undefined {
   const kind = KINDS[payload[1] ?? KINDS.length];
@@ -131,7 +133,10 @@ export function nameOfNote(payload: Uint8Array): string | undefined {
   return Buffer.from(payload.subarray(3, 3 + (head & 31))).toString("latin1");
 }
 
-/** Encodes only the header of a `part` message, so that the fragment's bytes need not be copied for each peer. */
+/**
+ * Encodes only the header of a message fragment (`part`), so that the fragment's bytes need not be copied for each
+ * peer.
+ */
 export function encodePartHead(isLast: boolean, byteCount: number): Uint8Array {
   const head = Buffer.allocUnsafe(PART_HEAD_BYTES);
   // A fixarray of three elements: the kind, a boolean and a bin32. Source: MessagePack specification.
@@ -141,10 +146,13 @@ export function encodePartHead(isLast: boolean, byteCount: number): Uint8Array {
 }
 const PART_HEAD_BYTES = 8;
 
-/** Caches the encoding of broadcast notes by their body. */
+/** Caches the encoded form of one-way messages that are broadcast to all nodes, keyed by the body object. */
 const encodedNotes = new WeakMap<object, Uint8Array>();
 
-/** Encodes a note. A broadcast note is encoded once per body object, so the body must not be modified afterwards. */
+/**
+ * Encodes a one-way message (note). Broadcast messages are cached by body object, so the caller must not modify the
+ * body afterwards.
+ */
 export function encodeNote(note: string, body: object): Uint8Array {
   const known = encodedNotes.get(body);
   if (known) return known;

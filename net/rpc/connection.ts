@@ -1,12 +1,12 @@
 /**
  * Runs an RPC channel (channel.ts) over a TLS socket. Client and server use the same code.
  *
- * 1. Messages arrive in the order in which they were queued, except that all others overtake bulk notes, so assignments
- *    never delay heartbeats. A note is sent whole or dropped whole.
+ * 1. Messages arrive in the order in which they were queued, except that bulk one-way messages have a lower priority.
+ *    Large task assignments therefore never delay heartbeats. A one-way message is either sent completely or dropped.
  * 2. The connection closes if the peer stops sending keepalives (keepalive.ts).
- * 3. A connection can be handed over once, after which the peer's messages go to a relay (relay.ts).
+ * 3. A connection can be handed over once to a relay (relay.ts), which then forwards the peer's messages to the leader.
  *
- * It neither reconnects (see pool.ts) nor retransmits: an interrupted request may or may not have run.
+ * This layer neither reconnects (see pool.ts) nor retransmits: an interrupted request may or may not have run.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -31,19 +31,22 @@ export type ConnectionOptions = Omit<
   /** Called with the size of each received chunk. */
   onBytes?: (count: number) => void;
   tickMs?: number;
-  /** The send queue size above which notes are dropped. @default 16 MiB */
+  /** The send queue size above which one-way messages (notes) are dropped. @default 16 MiB */
   queueBytesMax?: number;
 };
 
 /**
- * Takes over a socket after its TLS handshake, starts the keepalive, and sends the hello on the client side. `peer`
- * determines which methods and frame sizes are allowed.
+ * Creates an RPC connection on a socket that has completed its TLS handshake. Starts the keepalive and, on the client
+ * side, sends the opening `hello` message. The role in `peer` determines which methods and frame sizes are allowed.
  */
 export function createConnection(options: ConnectionOptions): OwnedConnection {
   const { socket, peer, side } = options;
   const bytesMax = frameBytesMax(peer, side);
   const decoder = createFrameDecoder(bytesMax);
-  /** Receives the peer's messages after a handover. */
+  /**
+   * Set once the connection has been handed over to a relay. It then receives the peer's messages, still encoded, in
+   * place of the local handlers.
+   */
   let taker: ((payload: Uint8Array) => void) | undefined;
 
   const writer = createWriter(

@@ -1,4 +1,7 @@
-/** Helpers for declaring RPCs. methods.ts and node-queries.ts hold the declarations; DESIGN.md has the recipe. */
+/**
+ * Helpers for declaring RPCs. The declarations are in methods.ts and node-queries.ts, and DESIGN.md explains how to add
+ * one.
+ */
 import type { z } from "zod";
 
 /**
@@ -27,11 +30,16 @@ export type MethodDeclaration = {
 export type NoteDeclaration = {
   role: Exclude<RpcRole, "any">;
   body: z.ZodType;
-  /** Bulk notes keep their order among themselves, but all other messages overtake them (send-queue.ts). */
+  /**
+   * True for a low-priority one-way message. Bulk messages stay in order among themselves, but all other messages are
+   * sent before them (send-queue.ts).
+   */
   isBulk?: true;
 };
 
-/** A read-only request that the leader sends to many nodes over their sessions. Only managers may call it. */
+/**
+ * A read-only request that the leader sends to many nodes over their existing connections. Only managers may call it.
+ */
 export type NodeQueryDeclaration = {
   params: z.ZodObject;
   /** Validates each node's result: workers are less trusted than managers. */
@@ -43,9 +51,9 @@ export type NodeQueryDeclaration = {
   /** Declares the manager method that runs this query on all nodes, or on `nodeId`, and lists the results. */
   fanOut?: {
     method: string;
-    /** Stands in for the result of a node that fails to respond. */
+    /** The placeholder result that is listed for a node that fails to respond. */
     emptyResult: object;
-    /** How long the results of a query without parameters are reused. @default not at all */
+    /** How long the results are cached if the query has no parameters. @default no caching */
     cacheMs?: number;
   };
 };

@@ -1,17 +1,20 @@
 /**
- * Detects dead connections. Each end sends at least one message per tick, and a peer that sends nothing for
- * MISSED_TICKS_MAX ticks is considered gone. Ticks are counted instead of timed, so that a pause of this process does
- * not count against the peer.
+ * Detects dead connections. Each end sends at least one message per keepalive interval (tick), and a peer that sends
+ * nothing for MISSED_TICKS_MAX ticks is considered gone. Missed ticks are counted instead of measuring elapsed time, so
+ * that a pause of this process does not make the peer time out.
  */
 const TICK_MS = 1_000;
-/** With the default tick, a connection closes after 5 to 6 s without data. */
+/**
+ * The number of keepalive intervals without data after which a connection is closed. With the default interval, that
+ * takes 5 to 6 s.
+ */
 const MISSED_TICKS_MAX = 5;
-/** From this heartbeat period on, no keepalives are sent between heartbeats. */
+/** If the node heartbeat period is at least this long, no keepalives are sent between heartbeats. */
 const QUIET_PERIOD_MS = 10_000;
 
 /**
- * Returns the keepalive interval for a session's connection. With a long heartbeat period, the heartbeats themselves
- * detect a dead peer.
+ * Returns the keepalive interval for a node's connection to the leader. With a long heartbeat period, the interval is
+ * made longer than the period, so heartbeats are the only idle traffic.
  */
 export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
   return heartbeatPeriodMs < QUIET_PERIOD_MS ? TICK_MS : 2 * heartbeatPeriodMs;
@@ -20,12 +23,18 @@ export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
 export type Keepalive = {
   /** Records that data has arrived from the peer. */
   heard(): void;
-  /** Changes the keepalive interval, and restarts the count if it differs. */
+  /**
+   * Changes the keepalive interval. If the new interval differs from the current one, the count of missed keepalives is
+   * reset.
+   */
   setTick(tickMs: number): void;
   stop(): void;
 };
 
-/** Calls `onTick` at each tick to send a keepalive, or `onSilent` once the peer has timed out. */
+/**
+ * Starts the keepalive timer. It calls `onTick` once per interval so that the caller can send a keepalive, and
+ * `onSilent` when the peer has timed out.
+ */
 export function startKeepalive(options: {
   tickMs?: number | undefined;
   onTick(): void;

@@ -42,34 +42,49 @@ import {
 
 export type * from "./payloads.ts";
 
-/** The default limit, which keeps a node from stalling a manager. 0.1.0 nodes send their description uncut. */
+/**
+ * The default size limit of a request's parameters, which keeps a node from stalling a manager. It is generous because
+ * nodes on version 0.1.0 do not truncate the node description that they send.
+ */
 const PARAMS_BYTES_MAX = 1024 * 1024;
-/** Aliases of one container on one network. */
+/** The maximum number of aliases of one container on one network. */
 const ALIASES_MAX = 100;
-/** Statuses in one report. The agent sends smaller batches. */
+/** The maximum number of task statuses in one report. The agent sends smaller batches. */
 const STATUSES_MAX = 1_000;
-/** Serving tasks that one node may report to its peers. */
+/** The maximum number of ready tasks that one node may report to its peers. */
 const SERVING_MAX = 10_000;
 
 type SessionOpened = {
   sessionId: string;
-  /** The called manager relays the session to the leader. The node calls the same manager when the session ends. */
+  /**
+   * True if the called manager is not the leader but relays the session to it. When the session ends, the node
+   * reconnects to the same manager.
+   */
   isRelayed?: boolean;
-  /** Both ends derive the keepalive interval from the heartbeat period (keepalive.ts). */
+  /**
+   * True if both ends derive the keepalive interval from the heartbeat period, which reduces idle traffic
+   * (keepalive.ts).
+   */
   isQuiet?: boolean;
   heartbeatPeriodMs: number;
   managers: ManagerAddress[];
   named?: NamedManagers;
-  /** The cluster's feature level (core/store/levels.ts). 0.1.0 managers omit it. */
+  /**
+   * The cluster's feature level, a number that identifies which features are enabled (core/store/levels.ts). Managers
+   * on version 0.1.0 omit it.
+   */
   level?: number;
 };
 
 /**
- * Methods that API routes reach through `callLeader`. The compiler requires a handler for each in
- * agent/node/manager-methods.ts.
+ * The RPC methods that API route handlers call on the leader with `callLeader`. The compiler requires a handler for
+ * each in agent/node/manager-methods.ts.
  */
 const MANAGER_METHODS = {
-  /** Returns the called manager's version, disk state and certificate expiry. 0.1.0 managers lack the method. */
+  /**
+   * Returns the called manager's version, disk state and certificate expiry. Managers on version 0.1.0 do not have this
+   * method.
+   */
   "manager-status": { role: "manager", params: nothing, result: returns<ManagerStatus>() },
 } satisfies Record<string, MethodDeclaration & { role: "manager" }>;
 
@@ -95,51 +110,69 @@ const PROTOCOL_METHODS = {
     }>(),
   },
   /**
-   * Asks a host that is joining as a manager to listen at `addr` and send the nonce `word` to each caller, so that
-   * the manager can test that address (agent/manager/probe-joiner.ts). 0.1.0 nodes lack the method.
+   * Asks a host that is joining as a manager to open a test listener, so that the calling manager can verify that the
+   * host is reachable (agent/manager/probe-joiner.ts). The result holds the listener's address and a nonce (`word`),
+   * which the host sends on each test connection. Version 0.1.0 does not have this method.
    */
   "join-listen": {
     role: "manager",
     params: nothing,
     result: returns<{ addr: string; word: string; dialsFrom?: string }>(),
   },
-  /** Carries an automatic bootstrap message. The hosts' shared secret encrypts the request and the response. */
+  /**
+   * Carries a message between hosts that are automatically forming a new cluster. The request and the response are
+   * encrypted with the hosts' shared secret.
+   */
   form: {
     role: "any",
     params: z.object({ sealed: bytes.refine((sealed) => sealed.length <= FORM_BYTES_MAX) }),
     result: returns<{ sealed: Uint8Array }>(),
   },
-  /** Issues a new certificate to the caller, with the role that its node object has. */
+  /**
+   * Issues a new certificate to the calling node, with the role that the cluster state currently records for that node.
+   */
   "renew-certificate": {
     role: "worker",
     params: z.object({ csrPem: pem }),
     result: returns<{ role: NodeRole; certificatePem: string; caCertificatePem: string }>(),
   },
-  /** Opens the caller's session. A follower fails with not-leader and the details `{ leader?: ManagerAddress }`. */
+  /**
+   * Opens the calling node's session with the leader. A manager that is not the leader fails with a not-leader error,
+   * whose details are `{ leader?: ManagerAddress }`.
+   */
   "session-open": { role: "worker", params: sessionOpen, result: returns<SessionOpened>() },
   /** Announces that the calling manager will relay node sessions over this connection (relay.ts). */
   "relay-begin": { role: "manager", params: nothing, result: returns() },
-  /** Opens the session of a node that is connected to the calling manager. */
+  /**
+   * Opens a session with the leader on behalf of a node that is connected to the calling manager, which then relays the
+   * node's messages.
+   */
   "relay-open": {
     role: "manager",
     params: z.object({
-      /** Identifies the node on this connection. The caller chooses the number. */
+      /** A number, chosen by the relaying manager, that identifies the node in later messages on this connection. */
       id: count,
       peer: relayedPeer,
-      /** The feature level and clock offset from the node's hello message. */
+      /**
+       * The node's supported feature level and its clock offset, both from the `hello` message that it sent to the
+       * relaying manager.
+       */
       level: count,
       aheadMs: z.number().exactOptional(),
       open: sessionOpen,
     }),
     result: returns<SessionOpened>(),
   },
-  /** Waits until the digest request at `index` is applied, then returns the digest of this manager's state. */
+  /**
+   * Returns the hash of this manager's replicated state at Raft index `index`, for comparison between managers. The log
+   * entry at that index requests the hash, and the call waits until that entry is applied.
+   */
   "state-digest": {
     role: "manager",
     params: z.object({ index: count }),
     result: returns<{ digest: string }>(),
   },
-  /** Informs a manager that its state at `index` differs from the state of the other managers. */
+  /** Informs a manager that its replicated state at Raft index `index` differs from the state of the other managers. */
   "state-differs": {
     role: "manager",
     params: z.object({ index: count, digest: shortText }),
@@ -148,8 +181,8 @@ const PROTOCOL_METHODS = {
   heartbeat: {
     role: "worker",
     params: z.object({ sessionId: shortText }),
-    // `managers` is empty if unchanged. `named` lists the Raft members, and `generation` is the last assignment
-    // generation sent; 0.1.0 managers omit both.
+    // `managers` is empty if the list is unchanged. `named` lists the Raft members. `generation` is the sequence number
+    // of the last assignment update sent to the node. Managers on version 0.1.0 omit `named` and `generation`.
     result: returns<{ managers: ManagerAddress[]; named?: NamedManagers; generation?: number }>(),
   },
   "report-status": {
@@ -157,26 +190,33 @@ const PROTOCOL_METHODS = {
     params: z.object({
       sessionId: shortText,
       statuses: z.array(z.object({ taskId: shortText, status: taskStatus })).max(STATUSES_MAX),
-      /** The node has now reported every task in this session. Older nodes omit it and send all in one report. */
+      /**
+       * True once the node has reported the status of all its tasks since the session opened. Older nodes omit this
+       * field, because they send all statuses in one report.
+       */
       hasToldAll: z.boolean().exactOptional(),
     }),
     result: returns(),
-    // A node whose report is rejected as too large sends smaller batches.
+    // If a report exceeds this limit, it is rejected and the node retries with smaller batches.
     paramsBytesMax: 4 * PARAMS_BYTES_MAX,
   },
-  /** Announces a planned agent shutdown. A 0.1.0 leader lacks the method and only notices the missed heartbeats. */
+  /**
+   * Announces a planned agent shutdown or restart. A leader on version 0.1.0 does not have this method and only notices
+   * the missed heartbeats.
+   */
   farewell: {
     role: "worker",
     params: z.object({
       farewell: z.enum(["restarts", "shuts-down"]),
-      /** The agent restarts with a new binary, which can take longer than a plain restart. */
+      /** True if the agent restarts with a new binary, which can take longer than a plain restart. */
       isUpgrade: z.boolean().exactOptional(),
     }),
     result: returns(),
   },
   /**
-   * Allocates an address on an attachable network for a standalone container on the caller's node, until `detach`.
-   * If the result has no address and gateway, the engine chooses them. Older managers ignore the requested address.
+   * Allocates an address on an attachable network for a standalone container on the calling node. The address is held
+   * until `detach` releases it. If the result has no address and gateway, the Docker Engine chooses them. Older
+   * managers ignore the `address` parameter.
    */
   attach: {
     role: "worker",
@@ -191,10 +231,10 @@ const PROTOCOL_METHODS = {
       id: string;
       networkName: string;
       address: string;
-      /** Present if the network has IPv6. */
+      /** The container's IPv6 address. Present if the network has IPv6. */
       address6?: string;
       gateway: string;
-      /** Older managers omit the network ID. */
+      /** The network's ID. Older managers omit it. */
       networkId?: string;
       /** For a network with a local driver: the config-only network that the caller's node must have. */
       configFrom?: string;
@@ -206,13 +246,19 @@ const PROTOCOL_METHODS = {
     params: z.object({ ref: shortText }),
     result: returns<{ network?: Network }>(),
   },
-  /** Updates the names of the caller's attachments; other IDs are ignored. Managers up to 0.2.0 lack the method. */
+  /**
+   * Updates the DNS names of standalone containers on the calling node that are attached to overlay networks. IDs of
+   * other nodes' attachments are ignored. Managers up to version 0.2.0 do not have this method.
+   */
   "attachment-names": {
     role: "worker",
     params: z.object({ attachments: z.array(attachmentNames).max(ATTACHMENT_NAMES_MAX) }),
     result: returns(),
   },
-  /** Releases the addresses of the caller's attachments; other IDs are ignored. */
+  /**
+   * Releases the overlay addresses that `attach` allocated for the calling node's standalone containers. IDs of other
+   * nodes' attachments are ignored.
+   */
   detach: {
     role: "worker",
     params: z.object({ ids: z.array(shortText).max(DETACH_MAX) }),
@@ -222,13 +268,19 @@ const PROTOCOL_METHODS = {
   "mesh-state": { role: "worker", params: z.object({ encryption }), result: returns() },
   /** Marks the caller's node down at once because it is leaving. A manager is first removed from Raft. */
   "node-leave": { role: "worker", params: z.object({ force: z.boolean() }), result: returns() },
-  /** Forwards a write to the leader and responds once it is committed. The caller learns the outcome on apply. */
+  /**
+   * Forwards a write to the leader and responds once Raft has committed it. The write's outcome is not in the response:
+   * the caller learns it when it applies that log entry itself.
+   */
   propose: {
     role: "manager",
     params: z.object({
-      /** The output of `encodeProposal`. */
+      /** The write to commit, serialized by `encodeProposal`. */
       data: bytes,
-      /** The leader's term as the caller knows it. In any other term the call fails and nothing is appended. */
+      /**
+       * The Raft term in which the caller believes the called manager is leader. If the current term differs, the call
+       * fails and nothing is appended.
+       */
       term: count.exactOptional(),
     }),
     result: returns<{ index: RaftIndex }>(),
@@ -252,7 +304,10 @@ const PROTOCOL_METHODS = {
   },
   /** Returns the Raft status as the leader sees it. */
   "cluster-status": { role: "manager", params: nothing, result: returns<{ status: RaftStatus }>() },
-  /** Asks the leader to run the `net-check` query on all nodes, or on `node`, and to compare the reports. */
+  /**
+   * Runs `shoal net doctor`: the leader runs the network checks (`net-check`) on all nodes, or only on `node`, and
+   * compares their reports.
+   */
   "net-doctor": {
     role: "manager",
     params: z.object({ node: shortText.exactOptional() }),
@@ -267,11 +322,12 @@ const PROTOCOL_METHODS = {
     params: streamRequest.extend({ protocol: shortText }),
     result: returns(),
   },
-  /** The form of `stream-open` that 0.2.0 understands. The protocol is always "http". */
+  /** The older form of `stream-open`, for nodes on version 0.2.0. The stream's protocol is always "http". */
   "line-open": { role: "manager", params: streamRequest, result: returns() },
   /**
-   * Returns the next bytes of an image layer to another host of the same site (agent/images/DESIGN.md). The called
-   * host downloads the layer if necessary, and returns no bytes if none arrive within a few seconds.
+   * Returns the next chunk of an image layer to another node with the same `shoal.site` label (agent/images/DESIGN.md).
+   * The called node downloads the layer from the registry if necessary, and returns an empty chunk if no data arrives
+   * within a few seconds.
    */
   "layer-part": {
     role: "worker",
@@ -289,24 +345,35 @@ const relayedUp = z.object({ id: count, message: bytes });
 const relayedDown = z.object({ ids: z.array(count), message: bytes });
 const logTasks = z.array(logTask).max(LOG_TASKS_MAX);
 
-/** Notes: one-way messages, delivered in order on each connection. */
+/**
+ * Declares the notes, which are one-way RPC messages without a response. They are delivered in order on each
+ * connection.
+ */
 const NOTE_TABLE = {
   /** An encoded Raft message between managers. */
   raft: { role: "manager", body: z.object({ data: bytes }) },
-  /** Leader to node: the node's own assignments. */
+  /** Leader to node: the assignments meant for this node only, such as its tasks. */
   assignments: {
     role: "manager",
     body: z.object({ sessionId: shortText, message: assignmentsMessage }),
     isBulk: true,
   },
-  /** Leader to node: an update to the assignments that all nodes share (core/leader/worker-update.ts). */
+  /**
+   * Leader to node: an update to the data that is identical for all nodes, such as services and task endpoints
+   * (core/leader/worker-update.ts).
+   */
   shared: { role: "manager", body: z.object({ step: bytes }), isBulk: true },
-  /** Node to leader: the node's load balancer has applied the assignments up to this generation. */
+  /**
+   * Node to leader: the node's load balancer has applied all assignment updates up to the sequence number `generation`.
+   */
   "assignments-applied": {
     role: "worker",
     body: z.object({ sessionId: shortText, generation: count }),
   },
-  /** Node to node, while no manager is reachable: the sender's serving tasks (agent/node/offline/peer-health.ts). */
+  /**
+   * Node to node, while no manager is reachable: the sender's ready tasks, and its tasks that have started but do not
+   * listen yet (agent/node/offline/peer-health.ts).
+   */
   serving: {
     role: "worker",
     body: z.object({
@@ -317,30 +384,36 @@ const NOTE_TABLE = {
   /** Leader to node: the session has ended, and the node must open a new one. */
   "session-end": { role: "manager", body: z.object({ sessionId: shortText, reason: text }) },
 
-  /** Relay to leader: one encoded message from the relayed node `id`. */
+  /** Relaying manager to leader: forwards one encoded message from the node identified by `id`. */
   "relay-up": { role: "manager", body: relayedUp },
   "relay-up-bulk": { role: "manager", body: relayedUp, isBulk: true },
-  /** Leader to relay: one encoded message for each of the relayed nodes `ids`. */
+  /** Leader to relaying manager: one encoded message to forward to each of the nodes in `ids`. */
   "relay-down": { role: "manager", body: relayedDown },
   "relay-down-bulk": { role: "manager", body: relayedDown, isBulk: true },
-  /** Either direction: closes the relayed connection. Bulk, so that it does not overtake the last message. */
+  /**
+   * Between the leader and a relaying manager, in either direction: closes the connection of the relayed node `id`. It
+   * has bulk priority so that it cannot overtake that node's last message.
+   */
   "relay-end": { role: "manager", body: z.object({ id: count, reason: text }), isBulk: true },
-  /** Leader to relay: sets the keepalive interval between the relay and node `id`. */
+  /** Leader to relaying manager: sets the keepalive interval on that manager's connection to node `id`. */
   "relay-tick": { role: "manager", body: z.object({ id: count, tickMs: z.number().positive() }) },
-  /** Relay to leader, several times a second. Without it, the leader excuses the relayed nodes' missed heartbeats. */
+  /**
+   * Relaying manager to leader: a keepalive, sent several times a second. While it is missing, the leader blames the
+   * relay and does not mark the relayed nodes down for missed heartbeats.
+   */
   "relay-alive": { role: "manager", body: nothing },
 
-  // The log protocol of releases up to 0.2.0, which the leader relays between a manager and a node. The opener
-  // numbers its streams per connection.
+  // The `logs-*` messages are the log protocol of releases up to 0.2.0, in which the leader relays logs between a
+  // manager and a node. `stream` is a number that the opening side chooses, unique per connection.
   "logs-open": { role: "manager", body: z.object({ stream: count, open: logOpen }) },
-  /** Adds tasks of the same node to the stream. */
+  /** Adds more tasks on the same node to an open log stream. */
   "logs-more": { role: "manager", body: z.object({ stream: count, tasks: logTasks }) },
-  /** Allows the node to send this many more bytes. */
+  /** Flow control for a log stream: allows the node to send `bytes` more bytes. */
   "logs-grant": { role: "manager", body: z.object({ stream: count, bytes: count }) },
   "logs-close": { role: "manager", body: z.object({ stream: count }) },
   /** Carries whole log records (agent/logs/record.ts). */
   "logs-data": { role: "worker", body: z.object({ stream: count, data: bytes }), isBulk: true },
-  /** Ends the stream. Bulk, so that it does not overtake the last data. */
+  /** Ends a log stream. It has bulk priority so that it cannot overtake the last `logs-data` message. */
   "logs-end": { role: "worker", body: logEnd.extend({ stream: count }), isBulk: true },
 } satisfies Record<string, NoteDeclaration>;
 
@@ -354,10 +427,10 @@ export type RpcMethod = keyof AllMethods;
 export type RpcMethods = { [M in RpcMethod]: AllMethods[M] };
 
 export type RpcNote = keyof typeof NOTE_TABLE;
-/** The `body` type of each note. */
+/** The `body` type of each one-way message (note). */
 export type RpcNotes = { [N in RpcNote]: { body: z.output<(typeof NOTE_TABLE)[N]["body"]> } };
 
-// The casts restate what the types above were derived from.
+// The cast is safe because its target type is derived from the same declarations that are merged here.
 export const METHODS = {
   ...MANAGER_METHODS,
   ...PROTOCOL_METHODS,

@@ -8,7 +8,10 @@ import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
 import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
 
 export const NODE_QUERIES = {
-  /** Returns the resource usage of the host and its tasks. `past` ("host" or a task ID) adds that object's history. */
+  /**
+   * Returns the resource usage of the host and its tasks. If `past` is "host" or a task ID, the result also includes
+   * the usage history of the host or that task.
+   */
   "use-here": {
     params: z.object({ past: shortText.exactOptional() }),
     result: nodeUsage,
@@ -36,10 +39,13 @@ type Queries = typeof NODE_QUERIES;
 export type NodeQuery = keyof Queries;
 export type QueryParams<Q extends NodeQuery> = z.output<Queries[Q]["params"]>;
 export type QueryResult<Q extends NodeQuery> = z.output<Queries[Q]["result"]>;
-/** One node's entry in the result of a fan-out method. `problem` explains why the node has no result. */
+/**
+ * One node's entry in the result of a query that the leader sent to all nodes. `problem` is set if the node returned no
+ * result, and explains why.
+ */
 export type NodeResult<Q extends NodeQuery> = { nodeId: NodeId; problem?: string } & QueryResult<Q>;
 
-/** The RPC methods that nodes serve for the queries. */
+/** The types of the RPC methods that each node serves, one for each entry in NODE_QUERIES. */
 export type QueryMethods = {
   [Q in NodeQuery]: {
     params: QueryParams<Q>;
@@ -54,7 +60,7 @@ type FanOutName<Q extends NodeQuery> = Queries[Q] extends {
 }
   ? Name
   : never;
-/** The RPC methods that the leader serves for the queries. */
+/** The types of the RPC methods with which the leader runs a query on all nodes and collects the results. */
 export type FanOutMethods = {
   [Q in NodeQuery as FanOutName<Q>]: {
     params: { nodeId?: NodeId } & Pick<
@@ -70,7 +76,10 @@ export function nodeQueries(): [NodeQuery, NodeQueryDeclaration][] {
   return Object.entries(NODE_QUERIES) as [NodeQuery, NodeQueryDeclaration][];
 }
 
-/** Returns the declarations of all RPC methods that the queries imply. */
+/**
+ * Returns the RPC method declarations derived from NODE_QUERIES: each node's method, and the leader's method that
+ * collects the results.
+ */
 export function queryMethodDeclarations(): Record<string, MethodDeclaration> {
   const methods: Record<string, MethodDeclaration> = {};
   for (const [name, { params, fanOut }] of nodeQueries()) {

@@ -1,4 +1,4 @@
-/** Names for the objects that RPCs carry. Types of validated objects are derived from their schemas. */
+/** TypeScript types of the objects that RPCs carry. The types of validated objects are derived from their schemas. */
 import type { z } from "zod";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { NodeResult } from "./node-queries.ts";
@@ -23,14 +23,14 @@ export type LogOpen = z.output<typeof logOpen>;
 export type LogEnd = z.output<typeof logEnd>;
 
 export type LayerSource = z.output<typeof layerSource>;
-/** `isWaiting` means that the download is still queued behind other layers. */
+/** A chunk of an image layer. `isWaiting` is true if the layer's download is still queued behind other layers. */
 export type LayerPart = { bytes: Uint8Array; isWaiting?: boolean };
 
 export type NetFinding = z.output<typeof netFinding>;
 export type NetNodeReport = z.output<typeof netNodeReport>;
 /** The output of `shoal net doctor`. */
 export type NetReport = {
-  /** `node` means that only the local node was checked, for the reason in `note`. */
+  /** Whether the whole cluster or only the local node was checked. In the second case, `note` explains why. */
   scope: "cluster" | "node";
   note?: string;
   /** Findings about the cluster as a whole. */

@@ -7,7 +7,10 @@ export type PeerIdentity = {
   nodeId?: string;
   clusterId?: string;
   role?: NodeRole;
-  /** Set instead of the three fields above if the certificate expired recently. The peer may only renew it. */
+  /**
+   * Set instead of `nodeId`, `clusterId` and `role` if the peer's certificate expired recently. Such a peer may only
+   * renew its certificate.
+   */
   expiredNodeId?: string;
   /** The key hash and issue time of the presented certificate. */
   certificate?: PresentedCertificate;
@@ -15,19 +18,25 @@ export type PeerIdentity = {
   address: string;
 };
 
-/** One mutual-TLS connection; requests and notes go both ways over it. */
+/** One mutual-TLS connection between two nodes. Both ends can send requests and one-way messages (notes) over it. */
 export type RpcConnection = {
   readonly peer: PeerIdentity;
   /** The local IP address of the socket, before any NAT. */
   readonly localAddress?: string | undefined;
-  /** The peer's feature level (core/store/levels.ts), from its hello. */
+  /**
+   * The peer's feature level, a number that identifies which cluster features its version supports
+   * (core/store/levels.ts).
+   */
   readonly level: number;
   /**
-   * How far the time in the peer's hello was ahead of this node's time. Absent if either side has no reliable time, or
-   * the peer runs 0.1.0.
+   * How far the peer's clock was ahead of this node's when the connection opened. Absent if either side has no reliable
+   * time, or the peer runs version 0.1.0.
    */
   readonly peerAheadMs?: number | undefined;
-  /** @throws {ClusterError} the peer's error; unavailable if the connection closes; deadline. */
+  /**
+   * Sends a request and resolves with its result.
+   * @throws {ClusterError} the error that the peer returned; unavailable if the connection closes; deadline on timeout.
+   */
   request<M extends RpcMethod>(
     method: M,
     params: RpcMethods[M]["params"],
@@ -38,16 +47,22 @@ export type RpcConnection = {
   onNote<N extends RpcNote>(note: N, handler: (body: RpcNotes[N]["body"]) => void): void;
   /** Sets the keepalive interval. Both ends must use the same value. */
   setTick(tickMs: number): void;
-  /** `reason` is for display; `error` carries the code and the `ErrorReason`, if any. */
+  /**
+   * Registers a handler for when the connection closes. `reason` is a text for display, and `error` carries the error
+   * code and the machine-readable `ErrorReason`, if any.
+   */
   onClose(handler: (reason: string, error?: ClusterError) => void): void;
   close(): void;
-  /** Absent on a connection that is itself relayed. */
+  /**
+   * Hands the connection over to a relay, which forwards the peer's messages to the leader. Absent on a connection that
+   * is already relayed.
+   */
   readonly handOver?: HandOver;
 };
 
 /**
- * Redirects all further messages from the peer, still encoded, to `take`. Returns a function that sends an encoded
- * message to the peer, and returns false if the queue is full or the connection is closed.
+ * Redirects all further messages from the peer, still encoded, to `take`. The returned function sends an encoded
+ * message to the peer; its result is false if the queue is full or the connection is closed.
  */
 export type HandOver = (
   take: (message: Uint8Array) => void,

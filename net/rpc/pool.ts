@@ -1,12 +1,12 @@
 /**
  * Keeps one connection to each manager, for Raft messages and forwarded requests.
  *
- * 1. Each peer has at most one connection or attempt. It is opened on demand, with a jittered back-off of 100 ms to 2 s
- *    after failures.
- * 2. A bounded number of notes wait for a connection attempt. Others are dropped, which the caller learns; Raft
- *    retransmits as needed.
- * 3. A request waits at most 100 ms of the back-off, so a peer that has recovered is usable at once. Waiting requests
- *    share one attempt.
+ * 1. Each peer has at most one connection or connection attempt. It is opened on demand, with a jittered back-off of
+ *    100 ms to 2 s after failures.
+ * 2. A bounded number of one-way messages (notes) are queued during a connection attempt. Further notes are dropped and
+ *    the caller is told; Raft retransmits as needed.
+ * 3. A request shortens the back-off to 100 ms, so a peer that has recovered is usable at once. Waiting requests share
+ *    one connection attempt.
  * 4. Workers close idle connections, because one keepalive per second is expensive on a slow WAN link.
  * 5. The CN of the peer's certificate must match the expected node ID.
  */
@@ -21,14 +21,20 @@ import type { TlsIdentity } from "../pki/identity.ts";
 export const BACKOFF_MS_MIN = 100;
 export const BACKOFF_MS_MAX = 2_000;
 const CONNECT_TIMEOUT_MS = 5_000;
-/** The limit on notes that wait for a connection attempt. New notes are dropped first, which preserves the order. */
+/**
+ * The maximum number of one-way messages queued while a connection is being opened. When the queue is full, new
+ * messages are dropped rather than old ones, which preserves the order.
+ */
 export const WAITING_NOTES_MAX = 64;
 export const WAITING_BYTES_MAX = 8 * 1024 * 1024;
 /** Clusters have few managers; this limit only keeps removed managers from accumulating. */
 const PEERS_MAX = 64;
 
 export type RpcPool = {
-  /** Sends a note, or returns false if it was dropped. If `addr` has changed, the pool reconnects. */
+  /**
+   * Sends a one-way message (note) to a manager. Returns false if the message was dropped. If `addr` has changed, the
+   * pool reconnects.
+   */
   note<N extends RpcNote>(
     nodeId: string,
     addr: string,
@@ -56,11 +62,14 @@ export type RpcPool = {
 export type PoolOptions = {
   /** Called for each connection attempt, so that a renewed certificate takes effect. */
   tls: () => TlsIdentity;
-  /** See `minLevel` of connectRpc. */
+  /** Returns the minimum feature level that a manager's version must support. Connections to older managers fail. */
   minLevel?: () => number;
   /** How long a connection without requests stays open. @default forever */
   idleMs?: () => number | undefined;
-  /** Called when an attempt fails, a connection closes or notes are dropped. It is only a hint. */
+  /**
+   * Called when a connection attempt fails, a connection closes or one-way messages are dropped. The peer may
+   * nevertheless be healthy.
+   */
   onUnreachable?: (nodeId: string, reason: string) => void;
   log?: (message: string) => void;
   connect?: (options: ConnectOptions) => Promise<RpcConnection>;
@@ -78,11 +87,11 @@ type Peer = {
   /** The number of requests in flight. */
   askingCount: number;
   idleTimer?: Timer;
-  /** The notes to send once the peer is connected. */
+  /** Callbacks that send the queued one-way messages once the peer is connected. */
   waiting: ((connection: RpcConnection) => void)[];
   waitingBytes: number;
   failures: number;
-  /** The earliest time at which a note may trigger a connection attempt. */
+  /** The earliest time at which a one-way message may trigger a new connection attempt. */
   retryAtMs: number;
   /** The earliest time at which a request may trigger a connection attempt. */
   requestRetryAtMs: number;
@@ -167,7 +176,8 @@ export function createPool(options: PoolOptions): RpcPool {
     if (peer.attempt) return peer.attempt;
     const attempt = open(peer);
     peer.attempt = attempt;
-    // Callers and `onUnreachable` already report connection errors. Only bugs become unhandled rejections.
+    // Ignore connection errors here, because callers and `onUnreachable` already report them. Any other error is a bug
+    // and is rethrown.
     attempt.catch((error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;
     });
@@ -182,7 +192,8 @@ export function createPool(options: PoolOptions): RpcPool {
   };
 
   /**
-   * All waiting requests share one promise. With separate timers, some would fire just after a fast failure and retry.
+   * Returns the current or next connection attempt for a request. During the back-off, all requests share one promise.
+   * With a timer each, a timer that fired just after a quickly failed attempt would start another attempt.
    */
   const connectionTo = (peer: Peer): Promise<RpcConnection> => {
     const waitMs = peer.requestRetryAtMs - performance.now();
@@ -265,7 +276,7 @@ function delayRetry(peer: Peer, jitter: number): void {
   peer.requestRetryAtMs = Math.min(peer.retryAtMs, performance.now() + BACKOFF_MS_MIN);
 }
 
-/** Queues a note until the peer is connected. Returns false if the queue is full. */
+/** Queues a one-way message until the peer is connected. Returns false if the queue is full. */
 function queueNote(peer: Peer, sizeBytes: number, send: Peer["waiting"][number]): boolean {
   const { waiting, waitingBytes } = peer;
   if (waiting.length >= WAITING_NOTES_MAX || waitingBytes + sizeBytes > WAITING_BYTES_MAX) {

@@ -1,16 +1,17 @@
 /**
- * The Raft thread's own outgoing connections to the other managers. Without them, every outgoing message would wake the
- * main thread, twice per write. Incoming messages still arrive through the main thread, which owns the port.
+ * The Raft thread's own outgoing connections to the other managers. Without them, every outgoing Raft message would
+ * wake the main thread, twice per write. Incoming messages still arrive through the main thread, which owns the
+ * listening port.
  *
- * The main thread supplies the peers and the certificate (`configure`), because only it knows about moved and excluded
- * managers. It also delivers the messages for any peer that is not configured here.
+ * The main thread supplies the peers and the certificate (`configure`), because only it knows which managers have
+ * changed address or are excluded. Messages for a peer that is not configured here are sent by the main thread instead.
  */
 import type { NodeId } from "../../core/ids.ts";
 import { FIRST_LEVEL } from "../../core/store/levels.ts";
 import type { RaftTransportSettings, RaftTransport } from "../../core/threads/protocol.ts";
 import { createPool } from "./pool.ts";
 
-/** Creates the transport. `failed` is called, as a hint, when a message could not be delivered to a peer. */
+/** Creates the Raft thread's transport. `failed` is called when a message to a peer may not have been delivered. */
 export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTransport {
   let settings: RaftTransportSettings | undefined;
   let addresses = new Map<NodeId, string>();
@@ -29,7 +30,8 @@ export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTrans
       settings = next;
       addresses = new Map(next.peers.map(({ nodeId, addr }) => [nodeId, addr]));
       pool.retain([...addresses.keys()]);
-      // Connections keep the role of the certificate they were opened with.
+      // Reconnect after a certificate renewal. Peers take this node's role from the certificate that opened the
+      // connection, and the role may have changed.
       if (isRenewed) pool.reset();
     },
     send: (to, data) => {

@@ -1,10 +1,11 @@
 /**
- * Relays node sessions to the leader. This manager terminates each node's TLS connection and keeps one connection to
- * the leader. Messages pass through unchanged, and the leader sends each broadcast only once per relay.
+ * Lets a follower manager relay nodes' sessions to the leader. This manager terminates each node's TLS connection and
+ * keeps a single connection to the leader. Messages pass through unchanged, and the leader sends each broadcast only
+ * once per relay.
  *
- * When the leader changes or that connection closes, the relayed sessions end. The nodes reconnect here and wait for
- * the next leader, which spares the new leader a flood of handshakes. Not knowing the leader does not end the sessions:
- * this manager itself may be partitioned or out of disk space.
+ * When the leader changes or the connection to it closes, the relayed sessions end. The nodes reconnect to this manager
+ * and wait for the next leader, which spares the new leader a flood of TLS handshakes. Sessions do not end merely
+ * because this manager no longer knows who leads, since the fault may be its own: a partition or a full disk.
  */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -16,8 +17,9 @@ import type { RpcConnection } from "./peer.ts";
 /** The send queue limit between managers. It must hold the assignments and configs of hundreds of nodes at once. */
 export const RELAY_QUEUE_BYTES_MAX = 256 * 1024 * 1024;
 /**
- * How long a node waits here for a leader. A leader that this manager cannot see may be counting the node's missed
- * heartbeats: the default timeout is 4 s, of which up to 2 s have already passed.
+ * How long a node's request to open a session waits for this manager to connect to a leader. The wait is short because
+ * a leader that this manager cannot reach may still be running the node's heartbeat timeout: 4 s by default, of which
+ * up to 2 s have already passed.
  */
 const LEADER_WAIT_MS = 800;
 const ALIVE_PERIOD_MS = 400;
@@ -34,7 +36,10 @@ type Open = RpcMethods["session-open"];
 export type Relay = {
   /** Starts relaying to this leader. */
   follow(leader: ManagerAddress): void;
-  /** Stops relaying, because this manager is the leader or the cluster has become small. */
+  /**
+   * Stops relaying node sessions. Called when this manager becomes the leader, or the cluster is too small to need
+   * relays.
+   */
   rest(): void;
   /**
    * Opens the node's session with the leader, and relays all its further messages.
@@ -52,7 +57,10 @@ type Node = {
   sessionId?: string;
 };
 
-/** Creates a relay. `notLeader` creates the error for nodes while no leader is connected. */
+/**
+ * Creates a relay for node sessions. `notLeader` creates the error that is returned to nodes while this manager has no
+ * connection to a leader.
+ */
 export function createRelay(options: {
   connect(leader: ManagerAddress): Promise<RpcConnection>;
   notLeader(): ClusterError;
@@ -62,7 +70,7 @@ export function createRelay(options: {
   let isStopped = false;
   /** The leader that the retry loop is currently connecting to. */
   let reached: ManagerAddress | undefined;
-  /** Set if the leader runs an older version that does not support relays. */
+  /** True if the leader rejected the relay because it runs an older version that does not support relaying. */
   let isRefused = false;
   let nextId = 1;
   /** Callbacks that wake the nodes waiting for a leader. */
@@ -158,7 +166,8 @@ export function createRelay(options: {
         isGone = true;
       });
       const by = connection.handOver ? await trunkSoon() : undefined;
-      // The node may have opened another session in the meantime, which this request must not replace.
+      // Give up if the node disconnected while waiting for the leader. It may have opened a session elsewhere since,
+      // which this request must not replace.
       if (isGone) throw new ClusterError("unavailable", "The node has disconnected");
       const { nodeId, clusterId, role, certificate, address } = connection.peer;
       if (!by || !connection.handOver || !nodeId || !clusterId || !role) throw options.notLeader();
@@ -199,7 +208,10 @@ export function createRelay(options: {
   };
 }
 
-/** Delivers the notes from the leader to the nodes in the returned map, which starts empty. */
+/**
+ * Forwards the leader's messages to the relayed nodes. Returns an empty map of those nodes by ID, which the caller
+ * fills as nodes connect.
+ */
 function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
   const nodes = new Map<number, Node>();
   const drop = (id: number) => {
@@ -210,7 +222,8 @@ function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
   const down = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
     for (const id of body.ids) {
       const node = nodes.get(id);
-      // The node's queue is full. Disconnect it, because a node that misses a message needs a new session.
+      // If the node's send queue is full, disconnect the node. After missing a message, it needs a new session to
+      // resynchronize.
       if (node && !node.send(body.message, isBulk)) node.connection.close();
     }
   };

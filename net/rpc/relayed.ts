@@ -1,7 +1,7 @@
 /**
- * The leader's end of relayed sessions (relay.ts). Each relayed node gets a virtual connection that behaves like a
- * direct one. The leader trusts the relay's claim about the node's identity, since any manager could also issue itself
- * that node's certificate.
+ * The leader's end of node sessions that a follower manager relays (relay.ts). Each relayed node gets a virtual
+ * connection that behaves like a direct one. The leader trusts the relaying manager's claim about the node's identity,
+ * since any manager could also issue itself that node's certificate.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -14,34 +14,46 @@ import type { RpcHandlers, RpcNoteHandlers, ServingOptions } from "./serving.ts"
 import type { Writer } from "./writer.ts";
 
 const RELAY_CHECK_MS = 400;
-/** After this many checks without a keepalive, the relay counts as unresponsive and its nodes are excused. */
+/**
+ * After this many checks without a keepalive, a relaying manager is considered unresponsive. The missed heartbeats of
+ * the nodes behind it are then not counted against those nodes.
+ */
 const MISSED_CHECKS_MAX = 2;
 
 export type Relayed = {
   handlers: Pick<RpcHandlers, "relay-begin" | "relay-open">;
   notes: Pick<RpcNoteHandlers, "relay-up" | "relay-up-bulk" | "relay-end" | "relay-alive">;
-  /** Returns, for each relay, how many nodes it carries and whether it is unresponsive. */
+  /** Returns, for each relaying manager, how many nodes it relays and whether it is unresponsive (`isSilent`). */
   loads(): { managerId: NodeId | undefined; count: number; isSilent: boolean }[];
   /** Closes the matching connections and sends `reason` to their peers. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   stop(): void;
 };
 
-/** A manager that relays nodes. */
+/**
+ * The leader's state for one relaying manager: its nodes' channels by ID, and the number of checks since its last
+ * keepalive (`silentLooks`).
+ */
 type RelayState = { nodes: Map<number, RpcChannel>; silentLooks: number };
 
 function isSilent({ silentLooks }: RelayState): boolean {
   return silentLooks > MISSED_CHECKS_MAX;
 }
 
-/** Maps each virtual connection to its relay's connection and its ID there. */
+/**
+ * Maps each relayed node's virtual connection to the relaying manager's connection (`by`) and the node's ID on that
+ * connection.
+ */
 const relayRoutes = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
 
 export function isRelayed(connection: RpcConnection): boolean {
   return relayRoutes.has(connection);
 }
 
-/** Broadcasts a note, with only one copy per relay. Returns the connections on which it could not be queued. */
+/**
+ * Broadcasts a one-way message (note). Nodes behind the same relaying manager share a single copy. Returns the
+ * connections on which the message could not be queued.
+ */
 export function noteToAll<N extends RpcNote>(
   connections: Iterable<RpcConnection>,
   note: N,
@@ -68,8 +80,9 @@ export function noteToAll<N extends RpcNote>(
 }
 
 /**
- * Creates the leader's end of relays. `mustTake` throws if the manager may not relay now. `serving` returns the
- * handlers for the virtual connections. `onSilent` receives the nodes of a relay that is unresponsive or gone.
+ * Creates the leader's end of relayed node sessions. `mustTake` throws if the given manager is not currently allowed to
+ * relay. `serving` returns the RPC handlers for the relayed nodes. `onSilent` receives the nodes whose relaying manager
+ * is unresponsive or disconnected.
  */
 export function createRelayed(options: {
   mustTake(manager: RpcConnection): void;
@@ -103,7 +116,10 @@ export function createRelayed(options: {
     });
     relayRoutes.set(exchange.connection, { by, id });
     nodes.set(id, exchange);
-    /** Closes without sending `relay-end`, because the relay must still forward the error to the node. */
+    /**
+     * Closes the node's channel after its session was rejected. It sends no `relay-end` message, because the relaying
+     * manager must keep the node connected long enough to forward the error.
+     */
     const refuse = () => {
       writer.forget();
       exchange.close("the node's session was rejected");
@@ -182,12 +198,15 @@ export function createRelayed(options: {
 
 type OpenParams = Parameters<NonNullable<RpcHandlers["relay-open"]>>[0];
 
-/** Creates a writer that sends to a node through its relay. The relay connection's queue enforces the limits. */
+/**
+ * Creates a writer that sends messages to a node through its relaying manager. It has no queue of its own, so the queue
+ * limits of the connection to that manager apply.
+ */
 function writerOver(
   by: RpcConnection,
   id: number,
   onFull: (reason: string) => void,
-): Writer & { /** Stops writing without sending `relay-end`. */ forget(): void } {
+): Writer & { /** Stops writing, without notifying the relaying manager. */ forget(): void } {
   let isEnded = false;
   return {
     forget: () => {
@@ -196,7 +215,8 @@ function writerOver(
     add: (message, isBulk = false) => {
       if (isEnded) return;
       if (by.note(isBulk ? "relay-down-bulk" : "relay-down", { ids: [id], message })) return;
-      // Close later, because the caller of `add` is still running.
+      // Close the connection in a microtask, so that close handlers do not run in the middle of the caller's `add()`
+      // call.
       queueMicrotask(() => onFull("the send queue to the relaying manager is full"));
     },
     addIfIdle: () => {},

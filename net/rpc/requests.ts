@@ -1,6 +1,6 @@
 /**
- * Tracks the requests that this end has sent to one peer. Each ends with a response, a timeout or the connection. A
- * request that exceeds the count or size limit fails locally and is not sent.
+ * Tracks the requests that this end has sent to one peer. Each request ends with a response, a timeout, or the closing
+ * of the connection. A request that exceeds the count or size limit fails locally and is not sent.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { encodeMessage } from "./codec.ts";
@@ -28,7 +28,10 @@ type Waiter = {
   timer: Timer;
 };
 
-/** Creates the request tracker for one connection. */
+/**
+ * Creates the registry of one connection's outgoing requests, which matches responses to requests and enforces
+ * timeouts.
+ */
 export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
   const pending = new Map<number, Waiter>();
   let nextId = 1;

@@ -16,34 +16,55 @@ import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/ob
 
 /** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
 export const FORM_BYTES_MAX = 4_096;
-/** Attachments in one `detach` request. */
+/** The maximum number of network attachments in one `detach` request. */
 export const DETACH_MAX = 1_000;
-/** Attachments in one `attachment-names` request; the rest follow in the next request. */
+/**
+ * The maximum number of network attachments in one `attachment-names` request. Further attachments follow in the next
+ * request.
+ */
 export const ATTACHMENT_NAMES_MAX = 50;
-/** Cached secrets and configs that a node may list when it opens a session. The leader resends any others. */
+/**
+ * The maximum number of cached secrets and configs that a node may list when it opens a session. The leader resends
+ * those that are not listed.
+ */
 export const PAYLOADS_MAX = 1_000;
-/** Tasks in one `logs-open` or `logs-more` note. */
+/** The maximum number of tasks in one `logs-open` or `logs-more` message. */
 export const LOG_TASKS_MAX = 10_000;
-/** Findings in one node's network report. */
+/** The maximum number of findings in one node's report for `shoal net doctor`. */
 export const FINDINGS_MAX = 300;
-/** Entries in one node's connection count. */
+/** The maximum number of entries in one node's list of open connections per published port and task. */
 export const PORT_CONNECTIONS_MAX = 1_000;
-/** Samples in one usage history. An agent in a restart loop adds a sample at each start. */
+/**
+ * The maximum number of samples in a resource usage history. It allows for an agent in a restart loop, which adds a
+ * sample at each start.
+ */
 export const USAGE_POINTS_MAX = 1_000;
 const USAGE_TASKS_MAX = 10_000;
-/** Key generations, or key IDs, that a node may list. In practice there are at most two of each. */
+/**
+ * The maximum length of the lists of IPsec key generations and key IDs that a node reports. In practice each list has
+ * at most two entries.
+ */
 const ENCRYPTION_LIST_MAX = 4;
-/** Object kinds that a node may list as supported, with room for the kinds of newer versions. */
+/**
+ * The maximum number of object kinds that a node may list as supported. It leaves room for kinds that newer versions
+ * add.
+ */
 const KINDS_MAX = 64;
-/** Characters of a task's status message or error. Both stay in the replicated state as long as the task does. */
+/**
+ * The maximum length of a task's status message or error. It is limited because both stay in the replicated state as
+ * long as the task does.
+ */
 const SHOWN_LENGTH_MAX = 4_096;
 
-/** Registries and engines use only SHA-256 for layers. */
+/** The format of an image layer digest. Registries and engines use only SHA-256 for layers. */
 export const LAYER_DIGEST = /^sha256:[0-9a-f]{64}$/;
-/** These two patterns exclude every character that could redirect the URL built from them to another address. */
+/**
+ * The valid forms of a registry host and a repository name. Both become part of a URL, so they exclude every character
+ * that could point that URL at another address.
+ */
 const REGISTRY_HOST = /^(?:[A-Za-z0-9.-]+|\[[0-9a-fA-F:]+\])(?::\d{1,5})?$/;
 const REPOSITORY = /^[a-z0-9]+(?:(?:[._-]+|\/)[a-z0-9]+)*$/;
-/** Characters of registry credentials. Registry tokens can have several thousand. */
+/** The maximum length of registry credentials. Registry tokens can have several thousand characters. */
 const REGISTRY_AUTH_MAX = 65_536;
 
 /** Requires a schema for every field of `T`, including optional fields, which parsing would otherwise drop. */
@@ -56,7 +77,7 @@ export const pem = z.string().max(16_384);
 const shownText = z.string().transform(cutText);
 export const count = z.number().int().nonnegative();
 const amount = z.number().nonnegative();
-/** Accepts msgpackr's Buffer without copying it. */
+/** A schema for binary data. It accepts the Buffer that the MessagePack decoder returns without copying it. */
 export const bytes = z.custom<Uint8Array>((value) => value instanceof Uint8Array, "Expected bytes");
 export const nothing = z.object({}).transform((): Record<string, never> => ({}));
 
@@ -132,20 +153,26 @@ export const taskStatus = z.object({
 export const sessionOpen = z.object({
   description,
   dataPathAddr: shortText,
-  /** The assignments that the node has cached. Absent if it has none or runs 0.1.0. */
+  /**
+   * Identifies the assignments that the node has cached, so that the leader need not resend them. Absent if the node
+   * has none or runs version 0.1.0.
+   */
   held: z
     .object({
       mark: shortText,
       payloads: z.array(shortText).max(PAYLOADS_MAX),
     } satisfies Fields<CachedAssignments>)
     .exactOptional(),
-  /** The node supports `isQuiet` sessions, and heartbeat responses that omit an unchanged manager list. */
+  /**
+   * True if the node supports reduced idle traffic: no keepalives between heartbeats, and heartbeat responses
+   * that omit an unchanged manager list.
+   */
   mayBeQuiet: z.boolean().exactOptional(),
   /** The local address of the node's connection, before any NAT. */
   dialsFrom: shortText.exactOptional(),
   /** The `host:port` at which managers would reach the node if it were promoted. */
   advertiseAddr: shortText.exactOptional(),
-  /** The node accepts a session that another manager relays to the leader. */
+  /** True if the node supports a session that another manager relays to the leader. */
   mayBeRelayed: z.boolean().exactOptional(),
 });
 
@@ -160,7 +187,10 @@ export const relayedPeer = z.object({
   address: shortText,
 });
 
-/** Validates only the envelope of each item: a set has tens of thousands, and they come from a trusted manager. */
+/**
+ * The schema of an assignment update from the leader. Only each item's outer fields are validated, because an update
+ * can have tens of thousands of items and comes from a trusted manager.
+ */
 export const assignmentsMessage: z.ZodType<AssignmentsMessage> = z.object({
   type: z.enum(["complete", "incremental"]),
   generation: z.number().int().positive(),
@@ -196,7 +226,7 @@ export const logTask = z.object({
   isTty: z.boolean(),
   /** How many existing lines to send. @default all */
   tail: count.exactOptional(),
-  /** Unix time in seconds with a fraction, as the engine expects it. */
+  /** Send only lines since this time: Unix seconds with a fraction, as the Docker Engine expects it. */
   since: shortText.exactOptional(),
 });
 
@@ -207,7 +237,7 @@ export const logOpen = z.object({
   stdout: z.boolean(),
   stderr: z.boolean(),
   follow: z.boolean(),
-  /** Include the log driver's attributes in each line. */
+  /** True to include the log driver's attributes in each line, as with `docker logs --details`. */
   details: z.boolean(),
   /** The flow control window: how many bytes may be sent before the reader has consumed any. */
   windowBytes: count,
@@ -220,7 +250,10 @@ export const logEnd = z.object({
   reason: text.exactOptional(),
 });
 
-/** The origin of an image layer. The called host contacts the registry with its own engine's settings. */
+/**
+ * The registry and repository from which to download an image layer. The called node contacts the registry with its own
+ * Docker Engine's settings.
+ */
 export const layerSource = z.object({
   registry: shortText.regex(REGISTRY_HOST),
   repository: shortText.regex(REPOSITORY),
@@ -270,14 +303,14 @@ export const portConnections = z
 
 /** The resource usage of a host or a container. Values that the kernel does not report are absent. */
 export const usage = z.object({
-  /** 0.5 means half of one CPU. */
+  /** CPU usage, where 0.5 means half of one CPU. */
   cpus: amount,
   memoryBytes: amount,
-  /** Reads plus writes. */
+  /** Disk throughput: reads plus writes. */
   diskBytesPerS: amount.exactOptional(),
-  /** Received plus sent. */
+  /** Network throughput: received plus sent. */
   networkBytesPerS: amount.exactOptional(),
-  /** Absent for a container without a memory limit. */
+  /** The memory limit. Absent for a container without one. */
   memoryLimitBytes: amount.exactOptional(),
 });
 export const taskUsage = z.object({ taskId: z.string().max(64), ...usage.shape });

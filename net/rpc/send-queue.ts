@@ -1,6 +1,6 @@
 /**
- * The send queue of one connection. It has two FIFO lanes, and urgent messages go before bulk messages. A large bulk
- * message is split into parts if the peer supports that, so a heartbeat waits for at most one part.
+ * The send queue of one connection. It has two FIFO queues, and urgent messages are sent before bulk messages. A large
+ * bulk message is split into fragments if the peer supports that, so a heartbeat waits for at most one fragment.
  */
 import { encodePartHead } from "./codec.ts";
 import { encodeFrameHead, FRAME_HEAD_BYTES } from "./frame.ts";
@@ -17,14 +17,17 @@ export type SendQueue = {
   clear(): void;
 };
 
-/** Creates a send queue. `takesParts` is checked for each large message, because only the peer's hello decides it. */
+/**
+ * Creates a send queue. `takesParts` returns whether the peer accepts fragmented messages. It is called for each large
+ * message, because the answer is known only after the peer's `hello` message has arrived.
+ */
 export function createSendQueue(takesParts: () => boolean): SendQueue {
   let urgent: Uint8Array[] = [];
   let bulk: Uint8Array[] = [];
   /** The remaining bytes of started frames, which must be written before any other frame. */
   let begun: Uint8Array[] = [];
   let byteCount = 0;
-  /** Set while the first bulk payload is the remainder of a partly sent message. */
+  /** True while the first entry of `bulk` is the unsent remainder of a message that is being sent in fragments. */
   let isInParts = false;
 
   const goesInParts = (payload: Uint8Array) =>

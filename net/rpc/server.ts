@@ -31,7 +31,7 @@ export type { Admit, Call, RpcHandlers, RpcNoteHandlers } from "./serving.ts";
 
 /** The limit on open sockets. Further sockets are closed at once. */
 export const CONNECTIONS_MAX = 10_000;
-/** The limit on sockets that have not finished the handshake and hello. */
+/** The limit on sockets that have not yet completed the TLS handshake and sent their `hello` message. */
 export const OPENING_MAX = 1_024;
 /** The limit on connections without a certificate, which are mostly joining nodes. */
 export const UNAUTHENTICATED_MAX = 64;
@@ -40,23 +40,29 @@ export const UNAUTHENTICATED_TIMEOUT_MS = 10_000;
 
 export type RpcServerOptions = {
   host: string;
-  /** 0 selects any free port. */
+  /** The port to listen on. 0 selects any free port. */
   port: number;
   tls: TlsIdentity;
-  /** @default the cluster ID in this node's certificate */
+  /** The cluster ID that peers' certificates must have. @default the cluster ID in this node's certificate */
   clusterId?: string;
   handlers: RpcHandlers;
   notes?: RpcNoteHandlers;
-  /** Called for an authenticated peer's hello, requests and notes. Throws to reject them. */
+  /**
+   * Authorizes an authenticated peer. Called for its opening `hello` message and for each request and one-way message.
+   * Throws to reject the message.
+   */
   admit?: Admit;
-  /** Called after a peer's hello. */
+  /** Called for each new connection, once the peer has sent its opening `hello` message. */
   onConnection?: (connection: RpcConnection) => void;
   /** Receives each incoming stream (net/stream) and must close it eventually. @default streams are rejected */
   onStream?: (socket: TLSSocket, nodeId: string) => void;
-  /** Receives handler bugs and rejected connections, for logging. */
+  /** Receives unexpected exceptions from handlers and errors of rejected connections, for logging. */
   onError?: (where: string, error: unknown) => void;
   limits?: Partial<RpcServerLimits>;
-  /** The feature level that this end announces. @default OWN_LEVEL */
+  /**
+   * The feature level that this node announces, a number that identifies which cluster features its version supports.
+   * @default OWN_LEVEL
+   */
   level?: number;
 };
 export type RpcServerLimits = {
@@ -78,10 +84,11 @@ const DEFAULT_LIMITS: RpcServerLimits = {
 export type RpcServer = {
   readonly port: number;
   /**
+   * Replaces the server's certificate for new connections.
    * @throws {ClusterError} invalid-argument if the certificate is unreadable; the old certificate then stays in use.
    */
   setTls(identity: TlsIdentity): void;
-  /** Returns the connections that have completed the hello. */
+  /** Returns the established connections, whose peers have sent their opening `hello` message. */
   connections(): RpcConnection[];
   /** Closes the matching connections and sends `reason` to their peers. */
   end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
@@ -100,12 +107,16 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       ? trustOfNode(identity)
       : trustOf(identity.caCertificatePem, options.clusterId, identity.clock);
   let trust = trustFor(options.tls);
-  /** Returns the time to announce to peers. A time that is only a guess is withheld, because it would mislead them. */
+  /**
+   * Returns the cluster time to announce to peers, or undefined if this node's clock correction is only an estimate,
+   * which could mislead them.
+   */
   const toldMs = () => (trust.clock?.isGuess ? undefined : clusterTimeMs(trust.clock));
   const tlsOptions = (identity: TlsIdentity) => ({
     ...contextOptions(identity),
     requestCert: true,
-    // verifyPeer() checks certificates instead, because a joining node has none yet.
+    // Do not let the TLS library reject clients, because a joining node has no certificate yet. verifyPeer() checks the
+    // certificates that are presented.
     rejectUnauthorized: false,
     ALPNProtocols: [STREAM_ALPN],
   });
@@ -183,7 +194,8 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
   };
 
   const server: Server = createServer(
-    // Streams need half-open sockets. An RPC connection closes as soon as either direction ends.
+    // Allow half-open sockets, which the raw streams on this port need (net/stream). RPC connections close themselves
+    // as soon as either direction ends.
     {
       ...tlsOptions(options.tls),
       allowHalfOpen: true,
@@ -236,10 +248,16 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
   };
 }
 
-/** Enforces the limits on sockets, and closes each socket that is not `ready` within the handshake timeout. */
+/**
+ * Enforces the limits on the number of sockets. Closes each socket for which `ready()` is not called within the
+ * handshake timeout.
+ */
 function trackSockets(limits: RpcServerLimits) {
   const sockets = new Set<TLSSocket>();
-  /** The sockets that have not finished the handshake and hello, with their timeouts. */
+  /**
+   * The sockets that have not yet completed the TLS handshake and sent their `hello` message, with their timeout
+   * timers.
+   */
   const opening = new Map<TLSSocket, Timer>();
   const onSocket = (socket: TLSSocket) => {
     if (sockets.size >= limits.connectionsMax || opening.size >= limits.openingMax) {

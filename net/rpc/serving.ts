@@ -1,6 +1,7 @@
 /**
- * Serves the requests and notes that arrive on one connection: checks the peer's role, validates the parameters and
- * calls the handler. Concurrent requests are bounded, and no input from the peer causes an uncaught exception.
+ * Serves the requests and one-way messages (notes) that arrive on one connection: checks the peer's role, validates the
+ * parameters and calls the handler. Concurrent requests are bounded, and no input from the peer causes an uncaught
+ * exception.
  */
 import { AssertionError } from "../../core/assert.ts";
 import { ClusterError, type ErrorBody, toErrorBody } from "../../core/errors.ts";
@@ -32,9 +33,15 @@ export type RpcNoteHandlers = {
   [N in RpcNote]?: (body: RpcNotes[N]["body"], connection: RpcConnection) => void;
 };
 
-/** The access that a peer requests: the role that the method requires, or `worker` for a hello. */
+/**
+ * Describes a peer's call for authorization. `role` is the role that the called method requires, or `worker` for the
+ * opening `hello` message.
+ */
 export type Call = {
-  /** The peer's feature level (core/store/levels.ts). */
+  /**
+   * The peer's feature level, a number that identifies which cluster features its version supports
+   * (core/store/levels.ts).
+   */
   level: number;
   role: NodeRole;
 };
@@ -49,7 +56,7 @@ const SERVING_UNAUTHENTICATED_MAX = 4;
 export type ServingOptions = {
   handlers?: RpcHandlers | undefined;
   notes?: RpcNoteHandlers | undefined;
-  /** Called before each request and note from an authenticated peer. Throws to reject it. */
+  /** Authorizes an authenticated peer. Called before each request and one-way message, and throws to reject it. */
   admit?: Admit | undefined;
   /** Called when a handler throws anything but a ClusterError, which indicates a bug. */
   onHandlerError?: ((method: string, error: unknown) => void) | undefined;
@@ -67,7 +74,9 @@ export type Serving = {
 export function createServing(connection: RpcConnection, options: ServingOptions): Serving {
   const { peer } = connection;
   const { handlers = {}, notes = {}, answer } = options;
-  /** The handlers for each note. They receive only bodies that passed that note's schema. */
+  /**
+   * The handlers for each kind of one-way message (note). They receive only bodies that passed that message's schema.
+   */
   const noteHandlers = new Map<RpcNote, ((body: unknown) => void)[]>();
   let servingCount = 0;
 
@@ -122,7 +131,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
   };
 
   const onNote: RpcConnection["onNote"] = (note, handler) => {
-    // The cast is safe because the note's schema validates the body before the handler runs.
+    // The cast is safe because the message's schema validates the body before the handler runs.
     const anyBody = handler as (body: unknown) => void;
     noteHandlers.set(note, [...(noteHandlers.get(note) ?? []), anyBody]);
   };
@@ -148,11 +157,11 @@ export function createServing(connection: RpcConnection, options: ServingOptions
       try {
         check(note, NOTES[note].role);
       } catch (error) {
-        // Notes have no response, so a rejected note is dropped silently.
+        // One-way messages have no response that could carry the error, so a rejected message is dropped silently.
         if (error instanceof ClusterError) return;
         throw error;
       }
-      // Skip the schema for Raft notes: thousands arrive per second, and Raft validates the bytes itself.
+      // Skip schema validation for Raft messages: thousands arrive per second, and Raft validates the bytes itself.
       const parsed = isRaftBody(note, body) ? { data: body } : NOTES[note].body.safeParse(body);
       if (!parsed.data) return;
       for (const handler of noteHandlers.get(note) ?? []) handler(parsed.data);

@@ -46,7 +46,10 @@ export function trustOfNode(identity: TlsIdentity): Trust {
   return heardAtMs === undefined ? trust : { ...trust, heardAtMs };
 }
 
-/** Returns the TLS options for this node. The chain includes the CA, so that a joining node can check its digest. */
+/**
+ * Returns the TLS options for this node. The presented chain includes the CA certificate, so that a joining node can
+ * compare it with the digest in its join token.
+ */
 export function contextOptions(identity: TlsIdentity): SecureContextOptions {
   return {
     cert: identity.certificatePem + identity.caCertificatePem,
@@ -58,12 +61,16 @@ export function contextOptions(identity: TlsIdentity): SecureContextOptions {
   };
 }
 
-/** `hasEnded` is set if the certificate has expired, in which case `peer` must not be trusted. */
+/**
+ * The result of verifying a peer's certificate. `hasEnded` is set if the certificate has expired, in which case `peer`
+ * must not be trusted.
+ */
 export type InspectedPeer = { peer: PeerIdentity; hasEnded?: CertificateExpiry };
 export type CertificateExpiry = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
 
 /**
- * Verifies the peer's certificate and reports an expiry separately. Without a certificate, only the address is set.
+ * Verifies the peer's certificate and returns its identity. An expired certificate is not an error here, but is
+ * reported in `hasEnded`. If the peer has no certificate, only its address is set.
  * @throws {ClusterError} unauthenticated if the certificate was not issued by this cluster.
  */
 export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
@@ -74,7 +81,8 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
     new ClusterError("unauthenticated", `Cannot accept the certificate of ${address}: ${why}`);
   if (!socket.authorized) {
     const verdict = authorizationErrorOf(socket);
-    // The library reports only one fault. If that is a date, repeat the checks whose failure it could be hiding.
+    // Tolerate date errors, because expiry is checked below against the cluster's time. The TLS library reports only
+    // one error, so a date error could hide another: check the key usage here and the signature below.
     if (!DATE_VERDICTS.has(verdict) || !isForNodes(certificate)) {
       throw refuse(`TLS verification failed (${verdict})`);
     }
@@ -97,7 +105,7 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
 
 /** OpenSSL's error codes for invalid dates, as Bun and Node report them. */
 const DATE_VERDICTS = new Set(["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"]);
-/** Server and client authentication. Source: RFC 5280 §4.2.1.12. */
+/** The extended key usages that a node certificate needs: serverAuth and clientAuth. Source: RFC 5280 §4.2.1.12. */
 const NODE_USAGES = ["1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2"];
 
 function isForNodes({ keyUsage }: { keyUsage?: string[] | undefined }): boolean {
@@ -139,7 +147,7 @@ export function certificateOf(socket: TLSSocket): X509Certificate | undefined {
   return raw && new X509Certificate(raw);
 }
 
-/** How many certificates of a presented chain are read. Real corporate chains are shorter. */
+/** The maximum number of certificates read from a peer's chain. Even corporate PKI chains are shorter. */
 const CHAIN_LENGTH_MAX = 8;
 
 /** Returns the chain that the peer presented: its own certificate, then the intermediate CAs. */
@@ -149,13 +157,16 @@ export function presentedPeerChain(socket: TLSSocket): X509Certificate[] {
   let shown: Shown | undefined = socket.getPeerCertificate(true);
   while (shown?.raw && chain.length < CHAIN_LENGTH_MAX) {
     chain.push(new X509Certificate(shown.raw));
-    // A root is its own issuer.
+    // Stop at the root certificate, which is its own issuer.
     shown = shown.issuerCertificate === shown ? undefined : shown.issuerCertificate;
   }
   return chain;
 }
 
-/** Returns undefined if the peer sent no certificate, in which case Bun returns an empty object. */
+/**
+ * Returns the peer's certificate in DER, or undefined if it sent none. Bun reports a missing certificate as an empty
+ * object.
+ */
 function rawCertificate(socket: TLSSocket): Uint8Array | undefined {
   const shown: { raw?: Uint8Array } | null | undefined = socket.getPeerCertificate();
   return shown?.raw;
@@ -171,5 +182,5 @@ function plainAddress(address: string | undefined): string {
   return (address ?? "").replace(/^::ffff:(?=\d+\.\d+\.\d+\.\d+$)/, "");
 }
 
-/** ALPN name of a node-to-node stream. Released peers use this value. */
+/** The ALPN protocol name of a node-to-node stream. Do not change it: released versions use this value. */
 export const STREAM_ALPN = "shoal-line";

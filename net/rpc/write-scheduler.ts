@@ -1,23 +1,28 @@
 /**
- * Schedules bulk writes across connections. One update of the shared assignments goes to thousands of connections, each
- * with its own TLS encryption.
+ * Schedules bulk writes across connections. The leader broadcasts each update of cluster-wide data to thousands of
+ * connections, and each connection needs its own TLS encryption.
  *
- * 1. Writing to all at once would block the event loop and delay Raft heartbeats, so writes run in short time slices.
- * 2. Starting all writes together would finish them all late and fill both ends' memory, so only a few connections
- *    write at a time. A slow connection gives up its slot after a while and continues without one.
+ * 1. Writing to all connections at once would block the event loop and delay Raft heartbeats, so writes run in short
+ *    time slices.
+ * 2. Interleaving all writes would make them all finish late and use a lot of memory, so only a limited number of
+ *    connections hold a write slot at a time. A slow connection releases its slot after a timeout and continues writing
+ *    without one.
  */
 const SLICE_MS = 5;
 const SLOTS_MAX = 64;
 const SLOT_MS = 100;
 
-/** A write slot. Call `end` when the queue is empty or the connection closes; repeated calls are harmless. */
+/**
+ * Permission for one connection to write bulk data. Call `end` when the connection's queue is empty or it closes;
+ * repeated calls are harmless.
+ */
 export type WriteSlot = { end(): void };
 
 let waiting: ((turn: WriteSlot) => void)[] = [];
 let taken = 0;
 let isPlanned = false;
 
-/** Queues `write`, which is called once a slot is free. */
+/** Queues `write`. It is called once fewer than SLOTS_MAX connections are writing bulk data. */
 export function requestWriteSlot(write: (turn: WriteSlot) => void): void {
   waiting.push(write);
   plan();
@@ -26,7 +31,7 @@ export function requestWriteSlot(write: (turn: WriteSlot) => void): void {
 function plan(): void {
   if (isPlanned || waiting.length === 0 || taken >= SLOTS_MAX) return;
   isPlanned = true;
-  // setImmediate lets socket reads and urgent writes run between two slices.
+  // Use setImmediate so that socket reads and urgent writes can run between two batches of bulk writes.
   setImmediate(writeSlice);
 }
 

@@ -1,15 +1,18 @@
 /**
  * Writes to one peer's socket with back-pressure, and enforces the send queue limits. Messages added in one event loop
- * tick go out in one write. Bulk messages wait for a slot from write-scheduler.ts.
+ * tick go out in one write. Bulk messages wait until write-scheduler.ts allows this connection to write.
  */
 import type { TLSSocket } from "node:tls";
 import { FRAME_BYTES_MAX } from "./frame.ts";
 import { createSendQueue } from "./send-queue.ts";
 import { requestWriteSlot, type WriteSlot } from "./write-scheduler.ts";
 
-/** The queue size above which notes are dropped and requests fail with `busy`. */
+/** The send queue size above which one-way messages (notes) are dropped and requests fail with `busy`. */
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
-/** Responses may exceed QUEUE_BYTES_MAX up to this size. Beyond it, the peer is assumed not to be reading. */
+/**
+ * The hard limit of the send queue. Responses are still queued above QUEUE_BYTES_MAX, but beyond this size the peer is
+ * assumed to have stopped reading.
+ */
 const QUEUE_BYTES_LIMIT = 2 * FRAME_BYTES_MAX;
 /** How long a closing socket may take to flush its last bytes. */
 const LINGER_MS = 1_000;
@@ -17,7 +20,10 @@ const LINGER_MS = 1_000;
 export type Writer = {
   /** Queues a message. Does nothing after end(). */
   add(payload: Uint8Array, isBulk?: boolean): void;
-  /** Queues the message only if no urgent message was added since the previous call. */
+  /**
+   * Queues a keepalive message, unless an urgent (non-bulk) message has been queued since the previous call of this
+   * method.
+   */
   addIfIdle(payload: Uint8Array): void;
   /**
    * Returns whether the payload fits the queue. An empty queue accepts any size, so that large messages can be sent.
@@ -25,15 +31,15 @@ export type Writer = {
   hasCapacity(payload: Uint8Array): boolean;
   /** The total size of the queued data. */
   readonly byteCount: number;
-  /** True if so much is queued that the peer cannot be reading. */
+  /** True if the send queue has exceeded its hard limit, which indicates that the peer has stopped reading. */
   readonly isStuck: boolean;
   /** Writes as much as the socket accepts immediately, then closes it. */
   end(): void;
 };
 
 /**
- * Creates the writer for a socket. `takesParts` returns whether the peer accepts split messages, which its hello
- * decides. Notes are dropped once `queueBytesMax` bytes are queued.
+ * Creates the writer for a socket. `takesParts` returns whether the peer accepts fragmented messages, which depends on
+ * its version. One-way messages are dropped once `queueBytesMax` bytes are queued.
  */
 export function createWriter(
   socket: TLSSocket,

@@ -1,6 +1,7 @@
 /**
- * The accepting end of reverse streams. The acceptor issues a one-time token, has it delivered to the peer by some
- * other route, and waits for the peer to dial in and present it (dial.ts). Node roles do not matter here.
+ * The accepting end of reverse streams, in which the node that serves the data opens the connection. This node issues a
+ * one-time token, sends it to the peer by another route such as an RPC, and waits for the peer to connect and present
+ * the token (dial.ts). Either end can be a manager or a worker.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -10,20 +11,27 @@ import { DIAL_TIMEOUT_MS, readToken, TOKEN_BYTES } from "./dial.ts";
 
 export type StreamAcceptor = {
   /**
-   * Resolves with the connection that `nodeId` dials after `invite` has delivered the token to it. The peer sends
-   * nothing after the token until this end has written, so the caller can attach its listeners without losing data.
-   * @throws {ClusterError} deadline after `timeoutMs`, or the error of `invite`.
+   * Creates a token, calls `invite` to deliver it to node `nodeId`, and resolves with the connection on which that node
+   * presents the token. The peer sends nothing after the token until this end has written, so the caller can attach its
+   * listeners without losing data.
+   * @throws {ClusterError} deadline after `timeoutMs`, or the error that `invite` throws.
    */
   expect(
     nodeId: NodeId,
     timeoutMs: number,
     invite: (token: string) => Promise<unknown>,
   ): Promise<TLSSocket>;
-  /** Takes a connection from the listener, which has verified `nodeId`. Closes it unless it is expected. */
+  /**
+   * Handles an incoming connection from `nodeId`, whose certificate the listener has verified. Closes the connection
+   * unless it presents a token that `expect` issued to that node.
+   */
   accept(socket: TLSSocket, nodeId: NodeId): void;
 };
 
-/** Creates an acceptor. Each token is valid once, and only for the node to which it was issued. */
+/**
+ * Creates the accepting end of node-to-node streams. Each token that it issues is valid once, and only for the node to
+ * which it was issued.
+ */
 export function createStreamAcceptor(random: Random): StreamAcceptor {
   const expected = new Map<string, { nodeId: NodeId; resolve(socket: TLSSocket): void }>();
   return {

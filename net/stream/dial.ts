@@ -1,6 +1,7 @@
 /**
- * The dialling end of reverse streams: raw bytes between two nodes over the cluster's mutual TLS. The dialler presents
- * the token that the acceptor issued (acceptor.ts), and the rest of the stream belongs to the application protocol.
+ * The connecting end of reverse streams, which carry raw bytes between two nodes over the cluster's mutual TLS. This
+ * end first sends the one-time token that the accepting node issued (acceptor.ts). The rest of the stream belongs to
+ * the application protocol.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -10,7 +11,7 @@ import { openSocket } from "../rpc/client.ts";
 import { contextOptions, STREAM_ALPN, trustOfNode, verifyPeer } from "../rpc/tls.ts";
 
 export const TOKEN_BYTES = 16;
-/** The token is sent in hexadecimal. */
+/** The length of the token on the wire, where it is sent in hexadecimal. */
 const TOKEN_LENGTH = 2 * TOKEN_BYTES;
 export const DIAL_TIMEOUT_MS = 5_000;
 /** The idle time before TCP keepalive probes start. A vanished peer is detected about ten seconds later. */
@@ -34,9 +35,11 @@ export async function dialStream(options: {
     ...contextOptions(tls),
     ca: trust.authorities.map((authority) => authority.toString()),
     ALPNProtocols: [STREAM_ALPN],
-    // verifyPeer() checks the certificate instead, against the cluster's time.
+    // Disable the TLS library's rejection, because it checks expiry against the host's clock. verifyPeer() checks the
+    // certificate below, using the cluster's time.
     rejectUnauthorized: false,
-    // Exec streams close one direction before the other. Bun's types lack this option.
+    // Allow half-open sockets, because `docker exec` streams close one direction before the other. The cast is needed
+    // because Bun's types lack this option.
     ...({ allowHalfOpen: true } as object),
   });
   try {

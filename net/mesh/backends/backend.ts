@@ -1,9 +1,9 @@
 /**
- * The interface of a mesh backend, and helpers for running networking commands.
+ * The interface of an overlay networking (mesh) backend, and helpers for running networking commands.
  *
- * A backend owns the packet filter and the load balancing of virtual IPs and published ports. Devices, addresses and
- * routes are common to all backends (`routing.ts`). The three backends (`nftables.ts`, `iptables.ts`, `ipvs.ts`) name
- * their kernel objects differently, so two can coexist during a switch.
+ * A backend implements packet filtering and the load balancing of virtual IPs and published ports. Devices, addresses
+ * and routes are common to all backends (`routing.ts`). The three backends (`nftables.ts`, `iptables.ts`, `ipvs.ts`)
+ * name their kernel objects differently, so two can coexist while the node switches between them.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { DriftCounts } from "../kernel/drift.ts";
@@ -16,7 +16,7 @@ export type BackendName = (typeof BACKEND_NAMES)[number];
 export type ConnectionCount = {
   serviceId: string;
   family: Family;
-  /** A virtual IP, or `<published port>/<protocol>`. */
+  /** The frontend that clients connected to: a virtual IP, or `<published port>/<protocol>`. */
   face: string;
   /** The count since the kernel's counter was created. */
   connections: number;
@@ -24,29 +24,42 @@ export type ConnectionCount = {
 
 export type MeshBackend = {
   readonly name: BackendName;
-  /** Virtual IPs are local addresses of the host, as IPVS requires. Otherwise they only have a route. */
+  /** True if virtual IPs must be local addresses of the host, as IPVS requires. Otherwise they only get a route. */
   readonly hasLocalVirtualIps: boolean;
   /** Sysctls that this backend needs in addition to the common set. */
   readonly sysctls: readonly MeshSysctl[];
-  /** Accept rules to add if the host filters INPUT, in `iptables -S` form without the chain. */
+  /**
+   * The accept rules that this backend needs in the INPUT chain if the host has a firewall there, in `iptables -S` form
+   * without the chain name.
+   */
   readonly inputRules: readonly string[];
-  /** @throws {ClusterError} unavailable if the host does not support this backend. The message includes the remedy. */
+  /**
+   * Tests whether the host supports this backend, using the rules for `sample`.
+   * @throws {ClusterError} unavailable if it does not. The message includes the remedy.
+   */
   probe(sample: FilterPlan): Promise<void>;
   /**
-   * Applies the plan in as few transactions as possible: one for nftables, one per table for iptables, one per object
-   * for IPVS. After a failure, the next call rewrites everything. Without `plan6`, IPv6 rules are removed. An IPv6
-   * failure does not affect IPv4 and is reported by `problem`.
+   * Installs the rules for the desired IPv4 state (`plan`) and IPv6 state (`plan6`) in as few transactions as possible:
+   * one for nftables, one per table for iptables, one per object for IPVS. After a failure, the next call rewrites all
+   * rules. Without `plan6`, IPv6 rules are removed. An IPv6 failure does not affect IPv4 and is reported by
+   * `problem()`.
    * @throws {ClusterError} unavailable with the command's error output.
    */
   apply(plan: FilterPlan, plan6?: FilterPlan): Promise<void>;
-  /** Returns the current IPv6 error, if any. Each repair retries IPv6. */
+  /**
+   * Returns the error from the last attempt to install the IPv6 rules, if it failed. Each call of `mend()` tries again.
+   */
   problem(): string | undefined;
   /** Returns descriptions of the limitations caused by missing kernel features. */
   notes(): readonly string[];
-  /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
+  /**
+   * Restores rules that were changed or removed since the last `apply()`. Returns the number of repairs by kind of
+   * object.
+   */
   mend(): Promise<DriftCounts>;
   /**
-   * Returns a count for each virtual IP and published port, or none if the kernel cannot count.
+   * Returns the connection count of each virtual IP and published port, or an empty list if the kernel does not support
+   * counters.
    * @throws {ClusterError} unavailable if the counters cannot be read.
    */
   readConnections(): Promise<ConnectionCount[]>;
@@ -60,10 +73,16 @@ export type CommandResult = { code: number; stdout: string; stderr: string };
 /** Runs a command to completion. Never throws: a command that cannot be started has exit code 127. */
 export type RunCommand = (argv: string[], stdin?: string) => Promise<CommandResult>;
 
-/** Far longer than any networking command needs. It keeps a hung command from blocking the mesh. */
+/**
+ * Far longer than any networking command needs. The timeout keeps a hung command from blocking all further network
+ * updates.
+ */
 const COMMAND_TIMEOUT_MS = 60_000;
 
-/** The maximum number of attempts. A dump by `ip` or `bridge` is repeated if a concurrent change interrupted it. */
+/**
+ * The maximum number of attempts for a command. `ip` and `bridge` listings are retried if a concurrent kernel change
+ * interrupted them.
+ */
 const READS_MAX = 5;
 
 /**

@@ -1,26 +1,33 @@
 /**
- * Turns the kernel's per-service connection counters into monotonic totals, read on demand. A kernel counter resets
- * when its table or chain is replaced, or when its service has no tasks, so the last value read is carried forward.
+ * Turns the kernel's per-service connection counters into totals that never decrease. A kernel counter resets when its
+ * table or chain is replaced, or when its service has no tasks, so the last value read before a reset is added to later
+ * values.
  *
- * Connections between the last read and a reset are lost, as are those counted before an agent restart that resets the
- * counters.
+ * Connections made between the last read and a reset are not counted. Earlier connections are also lost if an agent
+ * restart resets the counters.
  */
 import type { ConnectionCount } from "./backend.ts";
 import type { FilterPlan } from "../plan/plan.ts";
 
-/** The minimum time for which a read is cached. */
+/** The minimum time for which the counters are cached after they are read from the kernel. */
 const FRESH_MS = 1_000;
 /** Cache the counters for 20 times as long as they took to read, which limits polling to about 5% of the time. */
 const READ_COST_FACTOR = 20;
-/** A counter is dropped after it is absent from this many reads. It may be absent briefly during an update. */
+/**
+ * A stored total is dropped once its kernel counter has been missing from this many reads. A counter may be missing
+ * briefly during an update.
+ */
 const ABSENCES_MAX = 60;
 
 export type ConnectionTotals = {
-  /** Returns the totals since the agent started, for the services in the current plan. */
+  /** Returns the connection totals since the agent started, for the services that currently exist. */
   read(): Promise<ConnectionCount[]>;
 };
 
-/** Creates the totals. `readCounts` returns the kernel's count for each virtual IP and published port. */
+/**
+ * Creates a reader of connection totals that survive kernel counter resets. `readCounts` returns the kernel's current
+ * count for each virtual IP and published port.
+ */
 export function connectionTotals(
   readCounts: () => Promise<ConnectionCount[]>,
   nowMs: () => number = () => performance.now(),
@@ -79,8 +86,8 @@ export function portFrontend(port: { publishedPort: number; protocol: string }):
 }
 
 /**
- * Returns a count for each virtual IP and port in the plan. It is 0 if the kernel has no counter, as for a service
- * without tasks.
+ * Returns a connection count for each virtual IP and published port in `plan`. The count is 0 if the kernel has no
+ * counter, as for a service without tasks.
  */
 export function countsOf(
   plan: FilterPlan,

@@ -1,6 +1,6 @@
 /**
- * Combines separately programmed IPv4 and IPv6 halves into one backend. IPv4 is always active and its errors are
- * thrown. IPv6 is active only while it is planned; its errors are reported and retried without blocking IPv4.
+ * Combines an IPv4 backend and an IPv6 backend into one. IPv4 is always configured, and its errors are thrown. IPv6 is
+ * configured only while an overlay network uses it; its errors are reported and retried without blocking IPv4.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { MeshBackend } from "./backend.ts";
@@ -9,11 +9,15 @@ import type { FilterPlan } from "../plan/plan.ts";
 
 export type FamilyBackend = {
   /**
-   * Applies this family's plan. `ipv4` is always the IPv4 plan.
+   * Installs the rules for `plan`, the desired state of this address family. `ipv4` is the desired IPv4 state, which
+   * the IPv6 backend also needs.
    * @throws {ClusterError} unavailable with the command's error output.
    */
   apply(plan: FilterPlan, ipv4: FilterPlan): Promise<void>;
-  /** Repairs drift from the last applied plan and returns the number of repairs by kind. */
+  /**
+   * Restores rules that were changed or removed since the last `apply()`. Returns the number of repairs by kind of
+   * object.
+   */
   mend(): Promise<DriftCounts>;
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
@@ -21,9 +25,15 @@ export type FamilyBackend = {
 
 export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "mend" | "isPresent" | "wipe">;
 
-/** Combines the two families. IPv6 rules left by an earlier run are removed if the first plan has no IPv6. */
+/**
+ * Combines an IPv4 and an IPv6 backend. If the first `apply()` needs no IPv6, any IPv6 rules left by an earlier agent
+ * process are removed.
+ */
 export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair {
-  /** The IPv6 state. `unknown` means that an earlier run may have left rules. */
+  /**
+   * Whether IPv6 rules should exist (`wanted`), are known to be absent, or may remain from an earlier agent process
+   * (`unknown`).
+   */
   let state: "unknown" | "wanted" | "absent" = "unknown";
   let wanted: { plan: FilterPlan; ipv4: FilterPlan } | undefined;
   let problem: string | undefined;

@@ -1,6 +1,7 @@
 /**
- * Renders a filter plan as iptables chains. Pure. The rules mirror the nftables table, and `../kernel/render.ts`
- * explains each. They live in chains named `SH-…`, entered by one jump from each built-in chain.
+ * Renders the desired filtering and load-balancing state as iptables chains, without I/O. The rules mirror the nftables
+ * rules, which `../kernel/render.ts` explains. They live in chains named `SH-…`, entered by one jump from each built-in
+ * chain.
  *
  * Trees of chains replace nftables sets and maps, with at most 16 rules per chain and four levels for an IPv4 address.
  * A packet therefore passes tens of rules instead of thousands, a service update rewrites one or two small chains, and
@@ -9,7 +10,8 @@
  * With `balancer: "ipvs"`, the chains mark new connections for IPVS instead of applying DNAT. Connections to
  * 127.0.0.0/8 still use DNAT, because IPVS does not send them off the host.
  *
- * The tree rule that leads to a service doubles as its connection counter, since task changes do not rewrite it.
+ * The packet counter of the rule that jumps to a service's chain serves as the service's connection count, since task
+ * changes do not rewrite that rule.
  */
 import { portFrontend } from "./connections.ts";
 import {
@@ -49,30 +51,38 @@ import { addressName, growAddressTree, growPortTree } from "./iptables-tree.ts";
 export const IPTABLES_TABLES = ["raw", "mangle", "nat", "filter"] as const;
 export type IptablesTable = (typeof IPTABLES_TABLES)[number];
 
-/** A jump that must be the first rule of a built-in chain or of DOCKER-USER. */
+/**
+ * A jump into one of shoal's chains. It must be the first rule of `chain`, which is a built-in chain or DOCKER-USER.
+ */
 export type IptablesHook = { table: IptablesTable; chain: string; rule: string };
 export type IptablesRules = {
-  /** Chain name to its rules, by table. */
+  /** For each table, a map from chain name to the chain's rules. */
   chains: Record<IptablesTable, Map<string, string[]>>;
   hooks: IptablesHook[];
 };
 export type IptablesFeatures = {
   balancer: "nat" | "ipvs";
   /**
-   * The kernel has conntrack zones. Without them, a client that uses one source port through two ingress nodes loses a
-   * connection.
+   * True if the kernel supports conntrack zones. Without zones, a client that connects through two different nodes from
+   * the same source port loses one of the connections.
    */
   hasZones: boolean;
   /**
-   * The kernel has xt_cluster, which matches on a hash of the source address. Otherwise affinity uses the address's
-   * last bits.
+   * True if the kernel has xt_cluster, which matches on a hash of the source address. Without it, client affinity
+   * selects a task by the low bits of the address.
    */
   hasCluster: boolean;
-  /** The kernel has xt_u32, which distinguishes shoal's VXLAN packets from other VXLAN traffic on the same port. */
+  /**
+   * True if the kernel has xt_u32, which is needed to tell shoal's VXLAN packets from other VXLAN traffic on the same
+   * port.
+   */
   hasU32: boolean;
 };
 
-/** Returns the prefix of shoal's chains. The two backends use different prefixes so that one can replace the other. */
+/**
+ * Returns the name prefix of shoal's chains. The iptables and IPVS backends use different prefixes, so that their
+ * chains can coexist during a switch.
+ */
 export function chainPrefix(balancer: IptablesFeatures["balancer"]): string {
   return balancer === "ipvs" ? "SI-" : "SH-";
 }
@@ -103,7 +113,7 @@ type Network = FilterPlan["networks"][number];
 type RuleContext = {
   plan: FilterPlan;
   features: IptablesFeatures;
-  /** The output. Each function adds its chains here. */
+  /** The chains rendered so far, by table. Each rule-building function adds its chains here. */
   chains: Record<IptablesTable, Map<string, string[]>>;
   /** The prefix of shoal's chain names. */
   own: string;
@@ -114,8 +124,8 @@ type RuleContext = {
 };
 
 /**
- * Renders all chains of a plan, deterministically. `markOf` returns the IPVS firewall mark of a virtual IP; a virtual
- * IP without a mark is not balanced.
+ * Renders all iptables chains for the desired state in `plan`. The output is deterministic. `markOf` returns the IPVS
+ * firewall mark of a virtual IP; a virtual IP without a mark is not load-balanced.
  */
 export function renderIptables(
   plan: FilterPlan,
@@ -133,7 +143,7 @@ export function renderIptables(
     pools: mergeBlocks(family, plan.subnets),
     mesh: plan.encryptedPort === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}+`,
   };
-  // The VXLAN underlay is always IPv4.
+  // Only the IPv4 rules need to protect the VXLAN port, because nodes always exchange VXLAN packets over IPv4.
   if (family === "ipv4") addTunnel(frame);
   addSourceChecks(frame);
   addIngressMarks(frame);
@@ -154,7 +164,8 @@ function tunnelPorts({ dataPathPort, encryptedPort }: FilterPlan): number[] {
 }
 
 /**
- * Drops plaintext packets on the encrypted tunnel's port. This backs up the IPsec policies in case they are flushed.
+ * Returns the rule that drops unencrypted packets on the VXLAN port of encrypted networks. It is a second line of
+ * defence in case the IPsec policies are flushed.
  */
 function dropPlaintextRules(
   { encryptedPort }: FilterPlan,
@@ -189,7 +200,8 @@ function perBridge(
 /** Accepts VXLAN packets only from peers, and exempts them from connection tracking. */
 function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void {
   raw.set(`${own}VXLAN`, [
-    // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
+    // Peers behind NAT have placeholder addresses, which are valid only on the NAT tunnel's tun device. On any other
+    // interface such a source address is spoofed.
     ...(plan.peers.some(({ address }) => isNatTunnelAddress(address))
       ? NAT_TUNNEL_SUBNETS.map((subnet) => `-s ${subnet} ! -i ${NAT_TUNNEL_DEVICE} -j DROP`)
       : []),
@@ -211,7 +223,10 @@ function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void 
   ]);
 }
 
-/** Adds the rules that run before conntrack: anti-spoofing, and a conntrack zone per ingress node. */
+/**
+ * Adds the rules that run before conntrack. They drop spoofed source addresses, and put connections from external
+ * clients in a separate conntrack zone for each node through which they entered the cluster.
+ */
 function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: RuleContext): void {
   const words = syntaxOf(plan.family);
   raw.set(`${own}ZONE`, [
@@ -244,7 +259,10 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
   ]);
 }
 
-/** Records the ingress node in the connection mark, so that replies are routed back through that node. */
+/**
+ * Adds the rules that store the ingress node (the node that an external client connected to) in the connection mark, so
+ * that replies are routed back through that node.
+ */
 function addIngressMarks({
   plan,
   features,
@@ -266,8 +284,8 @@ function addIngressMarks({
   ]);
   mangle.set(`${own}PRE`, [
     `-i ${mesh} -g ${own}MESH`,
-    // Only connections to a task address came through another node. On others, these mark bits may belong to other
-    // software.
+    // Read the node index from the connection mark only if the original destination is a task address, which shows that
+    // another node forwarded the connection. On other connections, the same mark bits may belong to other software.
     ...pools.map(
       (block) =>
         `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${own}BACK`,
@@ -278,8 +296,8 @@ function addIngressMarks({
   mangle.set(`${own}BACK`, [
     `-j CONNMARK --restore-mark --nfmask ${node} --ctmask ${node}`,
     `-j MARK --set-xmark ${masked(MARK_RETURN)}`,
-    // Stop here: later rules of other software may copy the whole connection mark to the packet, as WireGuard's do for
-    // all UDP.
+    // End the chain with ACCEPT, so that later rules of other software cannot overwrite the packet mark. WireGuard, for
+    // example, copies the whole connection mark to every UDP packet.
     "-j ACCEPT",
   ]);
 }
@@ -299,7 +317,8 @@ function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: str
         `${toGateway} -p tcp -m tcp --dport 53 -j RETURN`,
         `${toGateway} -p ${icmp} -j RETURN`,
         `${toGateway} -j DROP`,
-        // With IPVS, the network's VIPs are local addresses.
+        // Drop packets to all other local addresses, except those in the network's own subnet: with IPVS, the network's
+        // virtual IPs are local addresses.
         `-i ${bridge} ! -d ${subnet} -j DROP`,
       ];
     }),
@@ -326,7 +345,8 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
     ...inbound,
     ...mergeBlocks(family, plan.meshAddresses).map((block) => `-s ${block} -g ${permit}`),
   ]);
-  // Permits ports that Docker publishes on this host, which lead to another bridge. Virtual IPs are excluded.
+  // Permit connections to ports that Docker itself publishes on this host, whose DNAT leads to a container on another
+  // bridge. Connections whose original destination is an overlay address, such as a virtual IP, are excluded.
   mangle.set(`${own}HOSTPORT`, [
     ...pools.map((block) => `-m conntrack --ctorigdst ${block} -j RETURN`),
     `-g ${permit}`,
@@ -346,11 +366,12 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
       ]),
     `-o ${mesh} -p tcp -m tcp --tcp-flags SYN,RST SYN -j TCPMSS --clamp-mss-to-pmtu`,
     `-m conntrack --ctstate RELATED,ESTABLISHED -g ${permit}`,
-    // Leave an existing packet mark unchanged, since other software may match the whole mark. DOCKER-USER accepts these
-    // packets by their DNAT state.
+    // If other software has already marked a packet to a published port, do not add the permit bit, since that software
+    // may match the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -m mark ! --mark 0x0 -j ACCEPT`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -g ${permit}`,
-    // Standalone containers and external clients may only reach ports that Docker publishes (host mode).
+    // Apart from the service ports permitted above, traffic from outside the overlay networks may reach only ports that
+    // Docker itself publishes (host mode).
     `! -i ${BRIDGE_PATTERN} -m conntrack --ctstate DNAT -j RETURN`,
     `! -i ${BRIDGE_PATTERN} -j DROP`,
     // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
@@ -371,7 +392,10 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
   ]);
 }
 
-/** Adds the postrouting rules, which keep encrypted subnets off other interfaces and clear shoal's packet marks. */
+/**
+ * Adds the postrouting rules. They stop traffic for encrypted networks from leaving through an unencrypted interface,
+ * and clear shoal's packet marks.
+ */
 function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext): void {
   const secretSubnets = plan.encryptedSubnets ?? [];
   if (secretSubnets.length > 0) {
@@ -385,7 +409,8 @@ function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext
     ...(features.balancer === "ipvs"
       ? [`-m mark --mark ${masked(IPVS_MARK)} -j MARK --set-xmark 0x0/0xffffffff`]
       : []),
-    // Clear the return mark. The outer VXLAN packet inherits it and would be routed into the tunnel again.
+    // Clear the mark that routes replies back to the node that the client connected to. The outer VXLAN packet would
+    // inherit the mark and be routed into the tunnel again.
     `-m mark --mark ${masked(MARK_RETURN)} -j MARK --set-xmark 0x0/${hex(RETURN_MASK)}`,
     `-m mark --mark ${masked(MARK_PERMIT)} -j MARK --set-xmark 0x0/${hex(MARK_PERMIT)}`,
   ]);
@@ -441,8 +466,8 @@ function addPublishedPorts(frame: RuleContext): void {
 }
 
 /**
- * Returns the rules that jump to the published-ports chain. Overlay addresses are excluded: the only local ones are the
- * gateways, which serve DNS.
+ * Returns the rules that send traffic for the host's own addresses to the published-ports chain. Overlay addresses are
+ * excluded, because the host's only overlay addresses are the bridge gateways, which serve DNS.
  */
 function toPorts({ own, pools }: RuleContext): string[] {
   return [
@@ -476,7 +501,8 @@ function addVirtualIps(frame: RuleContext): void {
     `-i ${BRIDGE_PATTERN} -j ${own}VIPS`,
     ...toPorts(frame),
   ]);
-  // Skip ::1, so that connections are refused at once. The kernel would drop replies to ::1 from other interfaces.
+  // Do not apply DNAT to connections to ::1, so that they are refused immediately. With DNAT they would hang, because
+  // the kernel drops replies to ::1 that arrive from another interface.
   const notLoopback = family === "ipv4" ? [] : [`-d ${words.loopback} -j RETURN`];
   nat.set(`${own}OUT`, [...notLoopback, `-j ${own}VIPS`, ...toPorts(frame)]);
 }
@@ -511,7 +537,8 @@ function addIpvsMarks(
   ];
   // IPVS traffic bypasses the FORWARD chain, so network isolation is enforced here.
   mangle.set(`${own}IPVS`, [
-    // The host's own loopback connections also pass this chain, and must not be sent to other nodes.
+    // Skip connections to ::1. The host's own loopback connections also pass through this chain, and must not be
+    // load-balanced to other nodes.
     ...(isIpv4 ? [] : [`-d ${words.loopback} -j RETURN`]),
     ...perBridge(plan.networks, mangle, `${own}FROM`, "-i", ({ bridge, subnet }) => [
       `-i ${bridge} -d ${subnet} -j ${own}VIPS`,
@@ -520,11 +547,15 @@ function addIpvsMarks(
   ]);
   mangle.set(`${own}HOST`, [`-j ${own}VIPS`, ...choose]);
   mangle.set(`${own}OUT`, [`-d ${words.loopback} -j RETURN`, `${NEW} -j ${own}HOST`]);
-  // Skip ::1, as in addVirtualIps.
+  // Only IPv4 loopback connections get DNAT. Connections to ::1 would hang, because the kernel drops replies to ::1
+  // that arrive from another interface.
   nat.set(`${own}OUT`, isIpv4 ? [`-d ${words.loopback} -j ${own}PORTS`] : []);
 }
 
-/** Redirects port 53 of the gateways to the node's DNS server, ahead of any published port 53. */
+/**
+ * Redirects port 53 of the overlay gateway addresses to the node's DNS server. These rules come first, so that a
+ * service that publishes port 53 does not receive the queries.
+ */
 function addDnsRedirect({ plan, chains: { nat }, own, mesh }: RuleContext): void {
   const protocols = ["udp", "tcp"];
   nat.set(
@@ -578,7 +609,8 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
   nat.set(`${own}POST`, [
     `-o ${BRIDGE_PATTERN} -j ${own}HAIRPIN`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -j ${own}SELF`,
-    // Without br_netfilter, the reply from a task on the same node would bypass conntrack.
+    // Without br_netfilter, replies from a task on the same bridge would bypass conntrack and keep the task's address
+    // instead of the virtual IP. Masquerading forces them back through the host.
     ...(plan.hasBrNetfilter
       ? []
       : plan.networks.map(
@@ -614,7 +646,10 @@ function addRejectRules({ plan, chains: { filter }, own }: RuleContext): void {
 
 const USER_CHAIN = "DOCKER-USER";
 
-/** Returns the jumps into shoal's chains, which do not depend on the plan. */
+/**
+ * Returns the jumps from the built-in chains and DOCKER-USER into shoal's chains. They are the same whichever services
+ * exist.
+ */
 export function iptablesHooks(
   balancer: IptablesFeatures["balancer"],
   family: Family,
@@ -640,7 +675,8 @@ export function iptablesHooks(
 }
 
 /**
- * Keeps only the chains that load-balance a single virtual IP or port. Use it when the plans differ only in targets.
+ * Returns only the chains that load-balance a single virtual IP or published port. No other chain changes when only the
+ * target tasks of services change.
  */
 export function leafChains(rules: IptablesRules, own: string): IptablesRules {
   const nat = [...rules.chains.nat].filter(
@@ -653,7 +689,10 @@ export function leafChains(rules: IptablesRules, own: string): IptablesRules {
   };
 }
 
-/** Returns the roots of the dispatch trees in the nat table, and a test for their load-balancing leaf chains. */
+/**
+ * Describes where to find connection counters in the nat table: the root chains from which virtual IPs and published
+ * ports are dispatched, and a test that recognizes the per-service load-balancing chains.
+ */
 export function countingTrees(own: string): { roots: string[]; isLeaf(chain: string): boolean } {
   return {
     roots: [`${own}VIPS`, `${own}PORTS`],
@@ -676,7 +715,7 @@ export function connectionCounts(saved: string, own: string): Map<string, number
   return counts;
 }
 
-/** Converts counts by chain into counts by virtual IP and published port. */
+/** Converts connection counts by iptables chain into counts by virtual IP and by published port. */
 export function countsByFrontend(
   plan: FilterPlan,
   counts: ReadonlyMap<string, number>,
@@ -691,13 +730,16 @@ export function countsByFrontend(
   return { byAddress: new Map(byAddress), byPort: new Map(byPort) };
 }
 
-/** The names of shoal's chains found in the kernel, by table. Their rules are unknown. */
+/**
+ * The names of shoal's chains that already exist in the kernel, by table, for use when the rules in those chains are
+ * unknown.
+ */
 export type IptablesLeftovers = Record<IptablesTable, ReadonlySet<string>>;
 
 /**
  * Returns the `iptables-restore --noflush` input that turns `before` into `after`, or "" if they are equal. Each table
- * is one transaction and only changed chains are written. If `before` lists leftovers, every chain is rewritten and the
- * unused leftovers are deleted.
+ * is one transaction, and only changed chains are written. If `before` holds only chain names (`IptablesLeftovers`),
+ * every chain is rewritten and chains that are no longer needed are deleted.
  */
 export function iptablesChangeText(
   before: IptablesRules | IptablesLeftovers,
@@ -757,9 +799,9 @@ export function parseLeftovers(output: string, prefix: string): IptablesLeftover
 }
 
 /**
- * Returns the `iptables-restore --noflush` input that makes each hook the first rule of its chain, or "" if they all
- * are. `saved` is `iptables-save` output. The chains may have changed since, so old hooks are deleted by content in the
- * same transaction.
+ * Returns the `iptables-restore --noflush` input that makes each jump in `hooks` the first rule of its chain, or "" if
+ * all jumps are already first. `saved` is `iptables-save` output. Misplaced jumps are deleted by content rather than by
+ * rule number, because the chains may have changed since `saved` was read.
  */
 export function hookChangeText(hooks: readonly IptablesHook[], saved: string): string {
   const lines: string[] = [];
@@ -771,7 +813,7 @@ export function hookChangeText(hooks: readonly IptablesHook[], saved: string): s
       .flatMap((line, place) => (line.slice(prefix.length).trim() === rule ? [place] : []));
     if (places.length === 1 && places[0] === 0) continue;
     lines.push(`*${table}`);
-    // Docker may not have created DOCKER-USER yet. firewall.ts adds the jump to it.
+    // Create DOCKER-USER if Docker has not created it yet. firewall.ts adds the jump from FORWARD to it.
     const isMissing = !listed.some((line) => line.startsWith(`:${chain} `));
     // Use -N: a ":chain" declaration would flush the chain if it has been created since the listing.
     if (chain === USER_CHAIN && isMissing) lines.push(`-N ${chain}`);
@@ -780,7 +822,7 @@ export function hookChangeText(hooks: readonly IptablesHook[], saved: string): s
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }
 
-/** Counts the hooks that the output of `hookChangeText` repairs. */
+/** Returns how many jump rules the `iptables-restore` input from `hookChangeText` inserts. */
 export function countHooks(text: string): number {
   return text.split("\n").filter((line) => line.startsWith("-I ")).length;
 }

@@ -1,4 +1,4 @@
-/** Renders iptables load-balancing rules: random, round robin, or by client address. Pure. */
+/** Renders iptables load-balancing rules: random, round robin, or by client address. Does no I/O. */
 import { formatDigits, syntaxOf } from "../plan/family.ts";
 import type { Family, FilterPlan } from "../plan/plan.ts";
 
@@ -10,14 +10,16 @@ const AFFINITY_SEED_WITHIN = "0x6c6d6573";
 /** The maximum number of buckets in one `cluster` match. Source: linux/netfilter/xt_cluster.h. */
 const CLUSTER_MAX = 32;
 /**
- * Without xt_cluster, the low bits of the client address select the target. Each target gets at least this many values.
+ * The minimum number of distinct low-bit values assigned to each target task. Applies when the kernel lacks xt_cluster,
+ * in which case the low bits of the client address select the task.
  */
 const LOW_VALUES_PER_TARGET = 4;
 const LOW_BITS_MAX = 10;
 
 /**
- * Returns, for each target, the matches (one per rule) that select its fixed share of client addresses. Together they
- * cover all addresses. The caller makes the last rule unconditional, for packets without a conntrack entry.
+ * Implements client affinity. Returns, for each target task, the iptables matches (one per rule) that select the client
+ * addresses assigned to that task. Together they cover all addresses. The caller makes the last rule unconditional, to
+ * catch packets without a conntrack entry.
  */
 function affinityMatches(family: Family, count: number, hasCluster: boolean): string[][] {
   const places = Array.from({ length: count }, (_, place) => place);
@@ -27,7 +29,8 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
     return places.map((place) => [one(count, place, AFFINITY_SEED)]);
   }
   if (hasCluster && count <= CLUSTER_MAX ** 2) {
-    // Use two levels: one hash selects a group of near-equal size, and a second selects a target within the group.
+    // One `cluster` match has too few buckets, so use two. The first hash selects one of several groups of nearly equal
+    // size, and the second selects a target within that group.
     const groups = Math.ceil(count / CLUSTER_MAX);
     const sizeOf = (group: number) => Math.floor((count + groups - 1 - group) / groups);
     return places.map((place) => {
@@ -50,8 +53,9 @@ function affinityMatches(family: Family, count: number, hasCluster: boolean): st
 }
 
 /**
- * Returns a DNAT rule per target. Each rule takes its share of the connections that earlier rules did not match.
- * Probabilities are rounded to 31 bits so that the text equals the `iptables-save` output.
+ * Returns the DNAT rules that distribute connections evenly over the target tasks. With n targets left, a rule matches
+ * 1/n of the connections that reach it. Probabilities are rounded to 31 bits so that the rule text equals the output of
+ * `iptables-save`.
  */
 export function dnatRules(
   plan: Pick<FilterPlan, "family" | "balance">,

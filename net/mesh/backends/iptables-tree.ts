@@ -1,6 +1,6 @@
 /**
  * Builds trees of iptables chains as a substitute for sets. Each chain has at most 16 rules, which branch on the next
- * hex digit of an address or port. Pure.
+ * hex digit of an address or port. Does no I/O.
  */
 import { createHash } from "node:crypto";
 import { addressDigits, formatDigits, syntaxOf } from "../plan/family.ts";
@@ -9,19 +9,22 @@ import type { Family } from "../plan/plan.ts";
 /** A chain with more entries than this is split into child chains. */
 const BRANCH = 16;
 
-/** `digits` is the key in hex. All keys in a tree have the same length. */
+/** A key (an address or port, in hex) and the rules that apply to it. All keys in a tree have the same length. */
 type TreeEntry = { digits: string; rules: string[] };
 type TreeKind = {
   /** The prefix length, in hex digits, on which each level branches. */
   levels: readonly number[];
-  /** Skip levels at which all entries have the same prefix. */
+  /** True to skip a tree level if all entries have the same prefix at that level. */
   isAdaptive: boolean;
   /** Returns the chain name suffix for a prefix. */
   name(prefix: string): string;
   match(prefix: string): string;
 };
 
-/** Chain names are limited to 28 characters, so IPv6 addresses are hashed to this many digits. */
+/**
+ * The number of hex digits of an IPv6 address's hash that go into a chain name. The full address would not fit in the
+ * limit of 28 characters.
+ */
 const NAME_DIGITS = 12;
 
 /** Returns the part of a chain name that identifies an address. */

@@ -5,12 +5,12 @@
  * - It touches only chains named `SH-…` (`SI-…` with IPVS) and the jumps to them. IPv6 has the same chains.
  * - An update writes only the chains that changed, without listing the table. The legacy variant still sends the whole
  *   table to the kernel.
- * - `applied` is undefined when the kernel's state is unknown. The next update then lists shoal's chains, rewrites them
- *   and deletes the unused ones, with no gap in which a chain is missing.
+ * - If the kernel's state is unknown, as after a failure, the next update lists shoal's chains, rewrites them and
+ *   deletes the unused ones. No chain is ever missing in between.
  * - Each table is one transaction, in the order raw, mangle, nat, filter. A jump is added after its chain is complete.
  *
- * Drift is detected with `iptables-save`, limited to 1% of the time. Between those runs, one small chain is checked,
- * which detects `iptables -t nat -F`.
+ * Outside changes to the rules are detected with `iptables-save`, which may take at most 1% of the time. Between those
+ * runs, a quick check of one small chain detects `iptables -t nat -F`.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -46,7 +46,10 @@ import { NETLINK_NETFILTER, type NetlinkSocket, openNetlink } from "../kernel/ne
 import type { Family, FilterPlan } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
-/** Wait 100 times as long as a full check took before the next, which limits checks to 1% of the time. */
+/**
+ * After a full comparison of the rules, wait 100 times its duration before the next one. This limits full comparisons
+ * to 1% of the time.
+ */
 const FULL_CHECK_SHARE = 100;
 /** How long iptables waits for the xtables lock, in seconds. */
 const LOCK_WAIT_S = "10";
@@ -63,7 +66,10 @@ type Programmed = { plan: FilterPlan; markOf: MarkOf | undefined };
 export type IptablesFilter = {
   /** @throws {ClusterError} unavailable with the command's error output. */
   apply(plan: FilterPlan, markOf?: MarkOf): Promise<void>;
-  /** Repairs drift and returns the number of repairs. Rewriting the chains counts as one, and so does each jump. */
+  /**
+   * Restores chains and jumps that other software changed, and returns the number of repairs. Rewriting all chains
+   * counts as one repair, and each restored jump as another.
+   */
   repair(): Promise<number>;
   /** Reports whether shoal's chains exist, including chains from an earlier run. */
   isPresent(): Promise<boolean>;
@@ -73,7 +79,10 @@ export type IptablesFilter = {
   applied(): FilterPlan | undefined;
 };
 
-/** Creates the filter for one address family. `kernel` is called each time chains are rendered. */
+/**
+ * Creates the manager of shoal's iptables chains for one address family. `kernel` returns the available kernel
+ * features, and is called each time the chains are rendered.
+ */
 export function iptablesFilter(
   run: RunCommand,
   balancer: IptablesFeatures["balancer"],
@@ -83,7 +92,7 @@ export function iptablesFilter(
   const { tool } = syntaxOf(family).iptables;
   const prefix = chainPrefix(balancer);
   const smallChain = `${prefix}POST`;
-  /** Every plan has this rule in `smallChain`, so its absence shows that the table was flushed. */
+  /** A rule that `smallChain` always contains. If it is missing, the nat table has been flushed. */
   const smallRule = `-j ${prefix}HAIRPIN`;
   let applied: Programmed | undefined;
   let digest: string | undefined;
@@ -118,8 +127,8 @@ export function iptablesFilter(
   const changeText = (before: Programmed, after: Programmed) => {
     const parts = changedParts(before.plan, after.plan);
     const isMembershipSame = Bun.deepEquals(membershipOf(parts.before), membershipOf(parts.after));
-    // If the same virtual IPs and ports have targets, the dispatch trees are unchanged and only leaf chains need
-    // comparing.
+    // If no virtual IP or port gained its first task or lost its last, the chains that dispatch to services are
+    // unchanged. Only the per-service load-balancing chains then need comparing.
     return isMembershipSame
       ? iptablesChangeText(
           leafChains(render(parts.before, before.markOf), prefix),
@@ -197,8 +206,8 @@ export function iptablesFilter(
 }
 
 /**
- * Detects the kernel's features by installing the sample's chains under temporary names. A syntax check would not
- * exercise the kernel. `name` is the backend's name in error messages.
+ * Detects the kernel's iptables features by installing the chains for `sample` under temporary names. A syntax check
+ * would not exercise the kernel. `name` is the backend's name for error messages.
  * @throws {ClusterError} unavailable if the kernel or host lacks a required feature.
  */
 export async function probeIptables(
@@ -272,7 +281,10 @@ function emptyChains(): IptablesRules["chains"] {
 
 /** Creates the iptables backend. It runs no command until it is used. */
 export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBackend {
-  /** Opened on first use. Netlink returns counters only with iptables-nft; otherwise `iptables-save` is used. */
+  /**
+   * The netlink socket for reading counters, opened on first use. It works only with iptables-nft; with
+   * iptables-legacy, counters come from `iptables-save`.
+   */
   let socket: NetlinkSocket | undefined;
   const readCounts = async (filter: IptablesFilter, family: Family) => {
     socket ??= openNetlink(NETLINK_NETFILTER, namespacePath);

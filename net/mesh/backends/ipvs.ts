@@ -1,18 +1,19 @@
 /**
- * The IPVS backend. IPVS does the load balancing and is programmed over netlink. iptables marks the connections to
- * balance and handles anti-spoofing, isolation and return routing.
+ * The IPVS backend. IPVS does the load balancing and is programmed over netlink. iptables sets a firewall mark on each
+ * connection to select its IPVS service, and handles anti-spoofing, isolation and the routing of replies.
  *
- * An update adds services and targets, then changes chains, then removes services, so a mark never refers to a missing
- * service. Only services with shoal's marks are touched. Changing one target takes one netlink message, and no process
- * unless chains change.
+ * An update first adds IPVS services and targets, then changes the iptables chains, and then removes services, so a
+ * firewall mark never refers to a missing service. IPVS services of other software are left alone. Changing one target
+ * takes one netlink message, and starts no process unless chains change.
  *
  * Three IPVS defaults are overridden:
  * - Idle connections expire after five days, as in conntrack, instead of 15 minutes.
  * - Connections to a removed task are expired at their next packet instead of hanging.
- * - A reused source port is scheduled again instead of going to the old task, on kernels that do so without delay.
+ * - A new connection that reuses a source port is load-balanced again instead of going to the old task, on kernels that
+ *   can do so without delay.
  *
- * Each drift check compares the service list and the targets of a rotating subset of services. A small node is checked
- * completely each time, a large one within minutes.
+ * Each periodic drift check compares the list of services, and the targets of a rotating subset of them. With few
+ * services, every check is complete; with many, all are covered within minutes.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import {
@@ -47,10 +48,11 @@ import type { Family, FilterPlan, MeshSysctl } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
 const TIMEOUTS: IpvsTimeouts = { tcpS: 432_000, finS: 120, udpS: 300 };
-/** The number of services whose targets one check compares, which takes about 10 ms. */
+/** The number of IPVS services whose targets one drift check compares with the kernel, which takes about 10 ms. */
 const CHECK_TARGETS_MAX = 256;
 /**
- * Before Linux 5.9, rescheduling a reused port delayed the connection by a second. kube-proxy uses the same threshold.
+ * The first Linux version (5.9) on which IPVS can load-balance a reused source port again without delaying the
+ * connection by a second. kube-proxy uses the same threshold.
  */
 const REUSE_KERNEL = [5, 9] as const;
 
@@ -67,7 +69,7 @@ export function ipvsSysctls(release: string): MeshSysctl[] {
   ];
 }
 
-/** A mark that no plan uses, for the temporary service that probes the kernel. */
+/** The firewall mark of the temporary IPVS service that tests kernel support. No real service uses this value. */
 const PROBE_MARK = IPVS_MARK;
 
 type Programmed = {
@@ -86,7 +88,7 @@ function ipvsFamily(
   let applied: Programmed | undefined;
   let checkFrom = 0;
 
-  /** Reads the current IPVS state and applies the whole plan. */
+  /** Reads the kernel's IPVS services and brings all of them, and the iptables chains, to the desired state. */
   const programAll = async (plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
     const markOf = ipvsMarks(ipv4);
@@ -97,7 +99,10 @@ function ipvsFamily(
     ipvs().execute(removals);
     applied = { plan, markOf, services };
   };
-  /** Applies only the difference from the last plan. Chains are updated only if they are affected. */
+  /**
+   * Applies only the difference between the last applied state (`known`) and `plan`. The iptables chains are updated
+   * only if they are affected.
+   */
   const programChange = async (known: Programmed, plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
     const markOf = ipvsMarks(ipv4);
@@ -108,7 +113,8 @@ function ipvsFamily(
     ipvs().execute(commands);
     const chainsOf = (part: FilterPlan) => ({
       ...membershipOf(part),
-      // Port targets matter too, because chains balance connections to 127.0.0.1.
+      // A change of a published port's target tasks also affects the chains, because iptables load-balances connections
+      // to 127.0.0.1.
       ports: part.ports,
     });
     if (!Bun.deepEquals(chainsOf(parts.before), chainsOf(parts.after))) {
@@ -131,7 +137,7 @@ function ipvsFamily(
       try {
         await programChange(known, plan, ipv4);
       } catch {
-        // IPVS differs from the expected state, so read it and apply the whole plan.
+        // The kernel's IPVS services differ from the last applied state, so read them and reapply everything.
         await programAll(plan, ipv4);
       }
     },
@@ -152,7 +158,8 @@ function ipvsFamily(
       ipvs().execute([...commands, ...removals]);
       return { ipvs: commands.length + removals.length, "iptables-chains": await filter.repair() };
     },
-    // Check only the chains: the IPVS services never exist without them, and querying IPVS would load the module.
+    // Check only for the iptables chains. Shoal's IPVS services never exist without them, and querying IPVS would load
+    // its kernel module.
     isPresent: filter.isPresent,
     wipe: async () => {
       await filter.wipe();
@@ -234,7 +241,8 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
       const release = await run(["uname", "-r"]);
       sysctls.splice(0, sysctls.length, ...ipvsSysctls(release.stdout));
       ipvs().timeouts();
-      // Set these before creating any service: a connection that starts without conntrack cannot be masqueraded.
+      // Set the sysctls before creating any IPVS service. One of them enables conntrack for IPVS, and a connection that
+      // starts without conntrack cannot be masqueraded.
       const lines = sysctls.map(({ key, value }) => `${key}=${value}`);
       const set = await run(["sysctl", "-e", "-q", "-w", ...lines]);
       if (set.code !== 0) {

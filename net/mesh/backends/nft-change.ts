@@ -1,5 +1,5 @@
 /**
- * Computes the transaction that turns one nftables table into another. Pure.
+ * Computes the transaction that turns one nftables table into another. Does no I/O.
  *
  * A change is a list of element changes, plus commands before and after them that add or delete chains. Most changes
  * only touch elements and can be sent over netlink (`../kernel/nft-netlink.ts`). Any change can be rendered as input
@@ -17,7 +17,10 @@ import {
 } from "../kernel/render.ts";
 
 export type NftChange = {
-  /** `nft` commands to run first: the chains that new elements refer to, or a whole table. */
+  /**
+   * `nft` commands to run before the element changes. They create the chains that new elements refer to, or replace a
+   * whole table.
+   */
   before: readonly string[];
   elements: readonly NftElementChange[];
   /** `nft` commands that delete chains which no element refers to any more. */
@@ -50,7 +53,10 @@ function elementLine({ kind, family, set, elements }: NftElementChange): string 
   return `${kind} element ${nftTableName(family)} ${set} { ${list} }`;
 }
 
-/** Like `nftChange` on the tables of two plans, but renders only the entries that differ. */
+/**
+ * Returns the nftables change between two desired states. The result equals `nftChange` on the two full tables, but
+ * only the entries that differ are rendered.
+ */
 export function nftPlanChange(
   before: FilterPlan,
   after: FilterPlan,
@@ -61,7 +67,8 @@ export function nftPlanChange(
   const left = renderNftTable(parts.before, features);
   const right = renderNftTable(parts.after, features);
   if (!isSameChains(left.chains, right.chains)) {
-    // Compare all chains, because unchanged entries may still need them.
+    // Compare the load-balancing chains of the full plans. Services share these chains, so an unchanged service may
+    // still need a chain that a changed service no longer uses.
     left.chains = spreadChains(before);
     right.chains = spreadChains(after);
   }
@@ -73,8 +80,8 @@ function isSameChains(a: NftTable["chains"], b: NftTable["chains"]): boolean {
 }
 
 /**
- * Returns the change from `before` to `after`. Returns undefined if the whole table must be replaced: a fixed chain or
- * an interval set changed, or the change exceeds `commandsMax`.
+ * Returns the incremental change from table `before` to table `after`. Returns undefined if the whole table must be
+ * replaced instead, because a static chain or an interval set changed, or the change exceeds `commandsMax`.
  */
 export function nftChange(
   before: NftTable,
@@ -97,7 +104,7 @@ function chainLines(before: NftTable, after: NftTable): string[] {
     if (old === rule) return [];
     return [
       old === undefined ? `add chain ${name} ${chain}` : `flush chain ${name} ${chain}`,
-      // `add rule` takes a single rule, and a published port's chain has two.
+      // Split the chain's text into rules, because `add rule` accepts only one and a published port's chain has two.
       ...rule
         .split("; ")
         .filter((part) => part !== "")

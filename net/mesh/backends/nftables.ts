@@ -1,15 +1,15 @@
 /**
- * The nftables backend, with one table per address family. Element-only changes go over netlink. Other changes, and
- * those that netlink rejects, use the `nft` command.
+ * The nftables backend, with one table per address family. Changes that affect only set elements are sent over netlink.
+ * All other changes, and changes that netlink rejects, use the `nft` command.
  *
  * - Tables are replaced or changed atomically, so the kernel always has a complete table.
- * - `applied` is undefined when the kernel's state is unknown. The next update then replaces the whole table.
- * - The IPv6 table exists only while IPv6 is planned. Otherwise it is only checked once at startup, for leftovers.
+ * - If the kernel's state is unknown, as after a failure, the next update replaces the whole table.
+ * - The IPv6 table exists only while an overlay network uses IPv6. A leftover IPv6 table is removed once, at startup.
  * - Both tables change in one transaction. If that fails they are applied separately, so IPv6 cannot block IPv4.
  *
- * Drift detection reads nothing while the kernel's ruleset generation is unchanged. Otherwise it checks that the table
- * exists (`nft flush ruleset` removes it) and compares a digest of its listing with the digest taken after the last
- * update. Listing a large table is slow, so it is limited to 1% of the time.
+ * The periodic drift check does nothing while the kernel's ruleset generation number is unchanged. Otherwise it checks
+ * that the table exists (`nft flush ruleset` removes it) and compares a digest of its listing with the digest taken
+ * after the last update. Listing a large table is slow, so listings may take at most 1% of the time.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -41,19 +41,22 @@ import {
   renderNftTable,
 } from "../kernel/render.ts";
 
-/** Above this many commands or elements, the whole table is replaced instead. */
+/** If an incremental update needs more commands or elements than this, the whole table is replaced instead. */
 const CHANGE_COMMANDS_MAX = 2_000;
-/** Wait 100 times as long as a full check took before the next, which limits checks to 1% of the time. */
+/**
+ * After a full comparison of the table, wait 100 times its duration before the next one. This limits full comparisons
+ * to 1% of the time.
+ */
 const FULL_CHECK_SHARE = 100;
 /** The dual-stack table that early versions created. It is deleted if found. */
 const OLD_TABLE = `inet ${NFT_TABLE}`;
 
 type Table = {
   family: Family;
-  /** The desired plan. Undefined if the table should not exist. */
+  /** The desired contents of the table. Undefined if the table should not exist. */
   wanted?: FilterPlan;
   applied?: FilterPlan;
-  /** An unwanted table may remain in the kernel, from an earlier run or a failed transaction. */
+  /** True if the table may still exist in the kernel, left by an earlier agent process or a failed transaction. */
   mayBeLeft: boolean;
   digest?: string;
 };
@@ -70,7 +73,9 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
   let fullCheckDueMs = 0;
   let seenGeneration: number | undefined;
 
-  /** Runs a transaction on the given tables. If it fails, their state becomes unknown. */
+  /**
+   * Applies the changes in one nftables transaction. If it fails, the kernel state of `tables` is treated as unknown.
+   */
   const transact = async (changes: readonly NftChange[], tables: Table[]) => {
     let isDone = false;
     try {
@@ -218,7 +223,10 @@ function createExecutor(run: RunCommand, netlink: Nft) {
     changes.every(({ before, after }) => before.length + after.length === 0)
       ? changes.flatMap(({ elements }) => elements)
       : undefined;
-  /** @throws {ClusterError} unavailable. The change may or may not have been applied. */
+  /**
+   * Sends the changes to the kernel in one transaction.
+   * @throws {ClusterError} unavailable on failure. The changes may or may not have been applied.
+   */
   const execute = async (changes: readonly NftChange[]) => {
     const elements = elementsOf(changes);
     let refusal: string | undefined;
@@ -310,7 +318,7 @@ function limitations(features: NftFeatures, netlinkProblem: string | undefined):
 }
 
 /**
- * Detects the optional features by a dry run of a real table.
+ * Detects the optional nftables features with a dry run (`nft -c`) of the table for `sample`.
  * @throws {ClusterError} unavailable if nft is missing or too old, or the kernel rejects the table.
  */
 async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFeatures> {
@@ -348,7 +356,7 @@ async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFe
  */
 export function parseNftCounters(output: string): Map<string, number> {
   const found = new Map<string, number>();
-  // All fields are optional, and each is checked before use.
+  // The cast is safe because all fields are optional and each is checked before use.
   const listed = JSON.parse(output) as {
     nftables?: {
       set?: { elem?: { elem?: { val?: unknown; counter?: { packets?: number } } }[] };

@@ -1,6 +1,6 @@
 /**
- * Checks at startup that the host supports the mesh, by creating the same kinds of objects that the mesh uses. Errors
- * name the missing package or kernel module.
+ * Checks at startup that the host supports overlay networking, by creating test versions of the kernel objects that it
+ * needs. Errors name the missing package or kernel module.
  */
 import { unreachable } from "../../../core/assert.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -28,7 +28,7 @@ const BRIDGE_SYSCTLS = [
   "net.bridge.bridge-nf-call-arptables",
 ];
 
-/** `hasIpv6` defaults to true. */
+/** The optional kernel features of the host. An absent `hasIpv6` means true. */
 export type HostFeatures = { hasBrNetfilter: boolean; hasIpv6?: boolean };
 
 /**
@@ -76,8 +76,8 @@ export function makeBackend(
 }
 
 /**
- * Returns the requested backend, or for `auto` the first that the kernel supports. Its notes include the reasons why
- * earlier backends were skipped.
+ * Returns the requested backend, or for `auto` the first backend that the kernel supports. The returned backend's
+ * `notes()` explain why any preferred backends were skipped.
  * @throws {ClusterError} unavailable with each backend's error.
  */
 export async function chooseBackend(
@@ -115,8 +115,8 @@ async function probeVxlan(run: RunCommand): Promise<void> {
 }
 
 /**
- * Loads br_netfilter if necessary. It is optional: without it, a task does not see the address of a client on the same
- * node.
+ * Loads br_netfilter if necessary, and returns whether it is available. The module is optional: without it, connections
+ * from a client on the same node are masqueraded, so the task does not see the client's address.
  */
 async function probeBrNetfilter(run: RunCommand): Promise<boolean> {
   const isThere = async () => (await run(["sysctl", "-n", BRIDGE_SYSCTL])).code === 0;
@@ -128,7 +128,7 @@ async function probeBrNetfilter(run: RunCommand): Promise<boolean> {
   return isThere();
 }
 
-/** Returns a plan that uses every kind of rule, for probing a backend. */
+/** Returns a sample configuration that uses every kind of rule, for testing whether the kernel supports a backend. */
 function sampleFilter(hasBrNetfilter: boolean): FilterPlan {
   return {
     family: "ipv4",

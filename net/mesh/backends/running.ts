@@ -1,4 +1,7 @@
-/** Tracks the active backend and removes the leftovers of the other backends. */
+/**
+ * Holds the active backend (nftables, iptables or IPVS), and removes the rules that the other backends left in the
+ * kernel.
+ */
 import { BACKEND_NAMES, type BackendName, type MeshBackend, type RunCommand } from "./backend.ts";
 import { chooseBackend, type HostFeatures, makeBackend } from "./probe.ts";
 

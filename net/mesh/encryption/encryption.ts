@@ -1,15 +1,17 @@
 /**
- * Programs the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks, as planned by
+ * Programs the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks, as computed by
  * encryption-plan.ts.
  *
- * It also owns the sending generation, a random value that goes into this node's outbound keys (see esp.ts):
+ * It also manages this node's key generation, a random value that is mixed into the node's outbound keys (see esp.ts):
  *
- * 1. When an outbound SA is missing and cannot be created, a new generation is generated and reported to the managers.
- * 2. The generation comes back in this node's peer entry, which shows that the peers were sent it too.
- * 3. SAs are created with it, after a short delay for peers that an older SA still reaches.
- * 4. SAs of the previous generation remain until it is dropped. The kernel sends with the newest SA.
+ * 1. An outbound SA must never be created twice. If one is lost, the node picks a new generation and reports it to the
+ *    managers.
+ * 2. The managers send the generation to all nodes. Receiving it back shows this node that its peers were sent it too.
+ * 3. The node creates SAs with the new generation. If an older SA to a peer still works, it first waits briefly for
+ *    that peer.
+ * 4. SAs of the previous generation remain until that generation is dropped. The kernel sends with the newest SA.
  *
- * An outbound SA is created only with a generation from this process, and is recorded in `made` before the command
+ * Outbound SAs are created only with a generation that this process picked, and each is recorded before the command
  * runs. Policies are added before the device and removed after it. Keys are passed on standard input and never appear
  * in messages.
  */
@@ -46,10 +48,14 @@ import type { MeshTable } from "../../endpoints/table.ts";
 
 const GENERATION_BYTES = 16;
 /**
- * The delay before using a new generation for peers that the old one still reaches, so that they can install its SAs.
+ * How long to keep sending with the old IPsec key after the managers confirm this node's new key generation, so that
+ * peers have time to install the matching inbound keys.
  */
 const HOLD_MS = 2_000;
-/** The backoff range for creating generations. Each new generation is sent to every node. */
+/**
+ * The minimum and maximum backoff between two new key generations (random inputs to this node's IPsec keys). They are
+ * rate-limited because each is sent to every node.
+ */
 const GENERATION_PERIOD_MS = 5_000;
 const GENERATION_PERIOD_MS_MAX = 300_000;
 const PROBE_PERIOD_MS = 60_000;
@@ -61,11 +67,14 @@ export type Encryption = {
   canEncrypt(): boolean;
   /** Tests whether the kernel and the active backend support encryption. */
   probe(): Promise<void>;
-  /** Repeats a failed probe at most once a minute, in case the modules have been loaded since. */
+  /**
+   * Repeats a failed test of IPsec support, at most once a minute, in case the kernel modules have been loaded since.
+   */
   probeAgain(): Promise<void>;
   /**
-   * Creates the objects that the plan needs. Call this before applying routes and filter rules. `isCheck` compares with
-   * the kernel even if the plan is unchanged, and `counts` then reports the drift. Errors are deferred to `end`.
+   * Creates the device and IPsec objects that `plan` needs. Call this before applying routes and filter rules. With
+   * `isCheck`, the kernel is compared even if `plan` is unchanged, and `counts` reports the repaired objects. An error
+   * is not thrown here but by the following `end()`.
    */
   begin(
     plan: EncryptionPlan | undefined,
@@ -73,20 +82,26 @@ export type Encryption = {
     isCheck: boolean,
   ): Promise<{ counts: DriftCounts; isLinkNew: boolean }>;
   /**
-   * Removes the objects that the plan no longer has. Call this after applying routes and filter rules.
-   * @throws {ClusterError} unavailable if a command failed here or in `begin`.
+   * Removes the device and IPsec objects that `plan` no longer needs. Call this after applying routes and filter rules.
+   * @throws {ClusterError} unavailable if a command failed here or in `begin()`.
    */
   end(plan: EncryptionPlan | undefined): Promise<void>;
-  /** Returns the error from `begin`. It is the root cause if routes over the missing device fail too. */
+  /**
+   * Returns the error that occurred in `begin()`, if any. If the encrypted device could not be created, this error also
+   * explains later route errors.
+   */
   failure(): unknown;
   /** Returns the encryption state to report to the managers. */
   reportedState(): NodeEncryption;
-  /** Returns the delay after which another round is needed even without changes, if any. */
+  /** Returns how soon reconciliation must run again to finish delayed IPsec work, or undefined if none is pending. */
   nextRoundInMs(): number | undefined;
   wipe(): Promise<void>;
 };
 
-/** Probes the kernel and starts from the generations and key IDs in this node's saved peer entry. */
+/**
+ * Tests the kernel's IPsec support and creates the manager of encrypted networks. The key generations and key IDs that
+ * this node last reported are restored from the saved endpoint table.
+ */
 export async function startEncryption(
   run: RunCommand,
   table: Pick<MeshTable, "peers" | "settings">,
@@ -101,20 +116,29 @@ export async function startEncryption(
   let nextRoundInMs: number | undefined;
   let memory: SenderState = { made: new Set() };
   let drawnAtMs = Number.NEGATIVE_INFINITY;
-  /** The number of generations created since all outbound SAs were last in place. */
+  /**
+   * The number of key generations created since all outbound IPsec SAs were last in place. It determines the backoff
+   * before the next.
+   */
   let drawCount = 0;
   let heldUntilMs = Number.NEGATIVE_INFINITY;
   let isBack = false;
-  /** The removal commands to run at the end of the round. */
+  /** The removal commands that `end()` runs after routes and filter rules have been updated. */
   let last: Pick<EncryptionSteps, "ipLast" | "bridgeLast"> = { ipLast: [], bridgeLast: [] };
-  /** The plan that is known to be in the kernel. */
+  /**
+   * The encryption configuration that is known to be installed in the kernel. Undefined if the kernel must be read
+   * again.
+   */
   let applied: EncryptionPlan | undefined;
-  /** The kernel is known to have none of shoal's encryption objects. */
+  /** True if the kernel is known to have none of shoal's encryption objects. */
   let isClean = false;
 
   const { batch, observe, removeAll } = createCommands(run);
 
-  /** Creates a new generation. `known` lists the generations that the managers have. */
+  /**
+   * Picks a new key generation, the random value mixed into this node's outbound IPsec keys. `known` lists this node's
+   * generations that the managers already have.
+   */
   const draw = (known: readonly string[]) => {
     const before = memory.drawn === undefined ? known : [...known, memory.drawn];
     const drawn = withFreeEpoch(randomBytes(GENERATION_BYTES).toString("hex"), before);
@@ -128,13 +152,17 @@ export async function startEncryption(
     const { generations } = plan;
     const isNew = drawn !== undefined && !generations.includes(drawn);
     announced = {
-      // Keep the previous generation, because peers still need it to decrypt traffic from existing SAs.
+      // Keep reporting the previous key generation too, because peers need it to decrypt traffic from this node's
+      // existing security associations.
       generations: isNew ? [...generations.slice(-1), drawn] : generations,
       keyIds: plan.keyed?.keyIds ?? announced.keyIds,
     };
   };
 
-  /** Creates outbound SAs. Returns the delay before the next attempt, if any, and the number of SAs that were lost. */
+  /**
+   * Creates the missing outbound IPsec security associations (SAs). Returns the delay before the next attempt, if one
+   * is needed, and the number of SAs that had disappeared from the kernel.
+   */
   const send = async (
     keyed: NonNullable<EncryptionPlan["keyed"]>,
     generations: readonly string[],
@@ -184,7 +212,8 @@ export async function startEncryption(
     const sent = keyed ? await send(keyed, plan.generations, found) : undefined;
     announce(plan);
     nextRoundInMs = sent?.nextRoundInMs;
-    // If work is pending, leave `applied` unset so that the next round reads the kernel again.
+    // If some IPsec changes were postponed, leave `applied` unset so that the next reconciliation reads the kernel
+    // again.
     if (nextRoundInMs === undefined) applied = plan;
     const { counts, isLinkNew } = steps;
     if (sent?.lostCount) counts.ipsec = (counts.ipsec ?? 0) + sent.lostCount;
@@ -267,8 +296,8 @@ function createCommands(run: RunCommand) {
       run(["ip", "xfrm", "policy", "list"]),
       run(["ip", "xfrm", "state", "list", "reqid", String(XFRM_REQID)]),
     ]);
-    // If the listing fails, the kernel has no IPsec. Objects are deleted one by one because `deleteall` silently ends a
-    // batch.
+    // A failed listing means that the kernel has no IPsec, so there is nothing to remove. Objects are deleted one by
+    // one because `ip xfrm … deleteall` silently skips the rest of a batch.
     const policies = parsePolicies(listed.code === 0 ? listed.stdout : "");
     const associations = parseAssociations(states.code === 0 ? states.stdout : "");
     await batch("ip", removalLines({ policies, associations }));
@@ -276,14 +305,18 @@ function createCommands(run: RunCommand) {
   return { batch, observe, removeAll };
 }
 
-/** Probes the kernel for IPsec support and remembers the result. `lack` describes the missing support, if any. */
+/**
+ * Tests the kernel for IPsec support and remembers the result. The returned `lack()` describes what is missing, or
+ * returns undefined if IPsec works.
+ */
 async function probeSupport(run: RunCommand, backendName: () => BackendName) {
   let lack: string | undefined;
   let probedAtMs = 0;
   const probe = async () => {
     probedAtMs = performance.now();
     lack = await probeEncryption(run, backendName());
-    // A failed probe moves tasks off this node, so confirm it with a second attempt.
+    // Confirm a failure with a second attempt, because reporting it makes the scheduler move tasks on encrypted
+    // networks off this node.
     if (lack !== undefined) lack = await probeEncryption(run, backendName());
   };
   await probe();

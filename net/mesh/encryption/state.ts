@@ -1,9 +1,9 @@
 /**
  * Compares the desired and actual state of encrypted networks and returns `ip -batch` and `bridge -batch` commands.
- * Also parses `ip xfrm` output. Pure.
+ * Also parses `ip xfrm` output. Does no I/O.
  *
- * An inbound security association (SA) can be recreated at any time. An outbound SA may be created only once (see
- * esp.ts), so `chooseOutbound` handles those separately.
+ * An inbound security association (SA) can be recreated at any time. An outbound SA may be created only once, to avoid
+ * nonce reuse (see esp.ts), so `chooseOutbound` handles outbound SAs separately.
  */
 import { type DeviceState, type DeviceSteps, diffDevice, desiredDevice } from "../kernel/device.ts";
 import { compareLines, countDrift } from "../kernel/drift.ts";
@@ -17,11 +17,11 @@ const REPLAY_WINDOW = 1_024;
 export type EncryptionState = DeviceState & {
   /** The `ip xfrm policy` arguments of each policy, keyed by direction and addresses. */
   policies: Map<string, string>;
-  /** Associations by addresses and SPI. */
+  /** The IPsec security associations, keyed by source address, destination address and SPI. */
   associations: Map<string, Association>;
 };
 
-// Rendering commands.
+// Returns the map key that identifies an IPsec policy.
 
 export function policyKey({ direction, between }: EncryptionPolicy): string {
   return between ? `${direction} ${between.source} ${between.target}` : `${direction} all`;
@@ -56,8 +56,6 @@ function associationLine(one: Association): string {
   );
 }
 
-// Parsing command output.
-
 /** Splits `ip xfrm` output into entries. Each entry starts with an unindented line. */
 function blocksOf(text: string): string[] {
   return text
@@ -67,8 +65,8 @@ function blocksOf(text: string): string[] {
 }
 
 /**
- * Parses shoal's policies from `ip xfrm policy list`. A modified policy gets a value that matches no plan, so it is
- * replaced.
+ * Parses shoal's policies from `ip xfrm policy list`. A policy that other software has modified gets a value that never
+ * equals a desired policy, so the comparison replaces it.
  */
 export function parsePolicies(text: string): Map<string, string> {
   const policies = new Map<string, string>();
@@ -91,7 +89,8 @@ export function parsePolicies(text: string): Map<string, string> {
     const isAsMade =
       line.startsWith(`src ${from} dst ${to} `) && block.includes("action block") === !template;
     const key = policyKey(policy);
-    // A duplicate for another port gets a key that no plan has, so it is removed.
+    // If a second policy has the same direction and addresses but another port, give it a key that no desired policy
+    // has, so that the comparison removes it.
     const name = policies.has(key) ? `${key} ${port}` : key;
     const removable = `src ${from} dst ${to} proto udp dport ${port} dir ${direction} priority ${priority}`;
     policies.set(name, isAsMade ? line : removable);
@@ -116,34 +115,51 @@ export function parseAssociations(text: string): Map<string, Association> {
 
 function isThere(found: ReadonlyMap<string, Association>, one: Association): boolean {
   const key = found.get(associationKey(one))?.key;
-  // A kernel in lockdown mode shows all keys as zeros. The SPI, derived along with the key, then has to suffice.
+  // A kernel in lockdown mode lists all keys as zeros. In that case accept a matching SPI alone, since the SPI is
+  // derived from the same inputs as the key.
   return key === one.key || (key !== undefined && /^0x0+$/.test(key));
 }
 
-// Outbound security associations.
-
-/** The record of the outbound SAs that this process has created. */
+/**
+ * Records the outbound IPsec security associations (SAs) that this process has created, so that none is created twice.
+ */
 export type SenderState = {
-  /** The newest generation created by this process. New outbound SAs may use no other. */
+  /**
+   * The newest key generation (a random input to key derivation) that this process picked. New outbound SAs must use
+   * this generation.
+   */
   drawn?: string;
-  /** The peer and key ID of each SA already created with `drawn`. */
+  /**
+   * The peer ID and key ID of each outbound security association that was already created with the newest key
+   * generation (`drawn`).
+   */
   made: Set<string>;
 };
 
 export type OutboundChoice = {
-  /** The SAs to create now. The caller must add each `name` to `made` first. */
+  /**
+   * The outbound security associations to create now. Before creating one, the caller must record its `name` in
+   * `SenderState.made`.
+   */
   add: { name: string; association: Association }[];
-  /** A new generation is needed, because a missing SA was already created once by this or an earlier process. */
+  /**
+   * True if the node must pick a new key generation, because a missing security association may have existed before and
+   * recreating it would reuse nonces.
+   */
   isGenerationWanted: boolean;
-  /** The number of SAs that this process created and that have disappeared. */
+  /** The number of security associations that this process created and that have since disappeared from the kernel. */
   lostCount: number;
-  /** Some SAs are delayed until the peers have had time to receive the newest generation. */
+  /**
+   * True if some security associations were postponed to give the peers time to receive this node's newest key
+   * generation.
+   */
   isHeld: boolean;
 };
 
 /**
- * Decides which outbound SAs to create. `isHolding` means that the managers have only just confirmed the newest
- * generation, so peers that an older SA still reaches are skipped for now.
+ * Decides which outbound IPsec security associations (SAs) to create. `isHolding` is true shortly after the managers
+ * confirm a new key generation. Peers may not have it yet, so a peer is skipped for now if an older SA to it still
+ * exists.
  */
 export function chooseOutbound(
   keyed: NonNullable<EncryptionPlan["keyed"]>,
@@ -169,7 +185,7 @@ export function chooseOutbound(
       continue;
     }
     if (isDrawn) choice.lostCount += 1;
-    // No further generation is needed while one awaits the managers' confirmation.
+    // Do not request another key generation while the newest one has not yet come back from the managers.
     const isUnderWay =
       memory.drawn !== undefined && !byGeneration.some((one) => one.generation === memory.drawn);
     if (!isUnderWay) choice.isGenerationWanted = true;
@@ -177,12 +193,16 @@ export function chooseOutbound(
   return choice;
 }
 
-// Comparing desired and actual state.
-
-/** The commands add policies, then the device, then SAs. All run before routes and filter rules are applied. */
+/**
+ * The commands that configure encrypted networks. They add IPsec policies, then the VXLAN device, then security
+ * associations, all before routes and filter rules are applied.
+ */
 export type EncryptionSteps = DeviceSteps & { isLinkNew: boolean };
 
-/** Returns the commands that apply the plan. Outbound SAs are only removed here, never created. */
+/**
+ * Returns the commands that turn the kernel's encryption state (`found`) into the desired state (`plan`). Outbound
+ * security associations are only removed here; `outboundLines` creates them.
+ */
 export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): EncryptionSteps {
   const steps: EncryptionSteps = {
     ip: [],
@@ -224,7 +244,7 @@ function diffAssociations(
   for (const one of keyed.inbound) {
     if (isThere(found.associations, one)) continue;
     changes += 1;
-    // The SA exists with a wrong key and cannot decrypt traffic, so replace it.
+    // The security association exists with a wrong key and cannot decrypt traffic, so replace it.
     if (found.associations.has(associationKey(one))) {
       steps.ip.push(`xfrm state delete ${associationName(one)}`);
     }
@@ -238,12 +258,18 @@ function diffAssociations(
   return changes;
 }
 
-/** Returns the commands that create outbound SAs. No other code may create them. */
+/**
+ * Returns the commands that create outbound IPsec security associations. No other code may create them, because each
+ * must be created only once.
+ */
 export function outboundLines(choice: OutboundChoice): string[] {
   return choice.add.map(({ association }) => associationLine(association));
 }
 
-/** Returns the commands that remove the device first, then the SAs and policies that protect it. */
+/**
+ * Returns the commands that remove all encryption objects. The VXLAN device goes first, so that it never runs without
+ * its IPsec policies.
+ */
 export function removalLines(found: Pick<EncryptionState, "policies" | "associations">): string[] {
   return [
     `link del ${ENCRYPTED_DEVICE}`,

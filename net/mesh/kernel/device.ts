@@ -1,13 +1,16 @@
 /**
  * Compares the desired and actual state of a VXLAN device, including its addresses, neighbours and forwarding entries,
- * and returns `ip -batch` and `bridge -batch` commands. Used for both the plain and the encrypted device. Pure.
+ * and returns `ip -batch` and `bridge -batch` commands. Used for both the plain and the encrypted device. Does no I/O.
  */
 import type { MeshLink } from "../plan/plan.ts";
 import { compareLines, countDrift, type DriftCounts, type DriftKind } from "./drift.ts";
 import type { Interface } from "./observe.ts";
 import { fdbLine, linkLine, neighbourLine } from "./render.ts";
 
-/** A device's state. Each map goes from an object's key to its command arguments. */
+/**
+ * The state of a VXLAN device. Each map goes from an object's identity, such as an address, to the `ip` or `bridge`
+ * arguments that create the object.
+ */
 export type DeviceState = {
   /** The device's immutable settings. Undefined if the device is missing or must be recreated. */
   link: string | undefined;
@@ -33,7 +36,7 @@ export type DeviceSteps = {
   /** Commands for `ip -batch` and `bridge -batch`, to run after the filter rules have changed. */
   ipLast: string[];
   bridgeLast: string[];
-  /** The number of objects that differed, by kind. */
+  /** The number of kernel objects that differed from the desired state, by kind of object. */
   counts: DriftCounts;
 };
 
@@ -42,7 +45,7 @@ export function linkIdentity(link: Omit<MeshLink, "mtu">): string {
   return `${link.mac} ${link.vni} ${link.local} ${link.port}`;
 }
 
-/** Returns the device state that the plan asks for. */
+/** Converts the desired configuration of a VXLAN device into a `DeviceState`, for comparison with the kernel. */
 export function desiredDevice(device: string, plan: DevicePlan): DeviceState {
   const { link, neighbours, forwarding } = plan;
   const addresses = plan.addresses.map((address) => `${address}/32`);
@@ -76,7 +79,8 @@ export function observedDevice(
 }
 
 /**
- * Appends the commands to `steps`. Returns true if the device is recreated, which removes all objects attached to it.
+ * Appends to `steps` the commands that turn the VXLAN device's actual state (`found`) into the desired state
+ * (`wanted`). Returns true if the device is recreated, which removes all routes and other objects attached to it.
  */
 export function diffDevice(
   { name, link }: { name: string; link: MeshLink },

@@ -1,8 +1,9 @@
 /**
- * Computes the minimal commands that turn the actual routing state into the desired state. Pure.
+ * Computes the minimal commands that turn the actual routing state into the desired state, without I/O.
  *
- * Both states map each object's key to its canonical command arguments, so comparing is a string comparison. The actual
- * state is either the last applied plan, for an update, or read from the kernel, for a resync.
+ * Both states map each object's key to its canonical command arguments, so objects are compared as strings. For an
+ * incremental update, the last applied state serves as the actual state. For a resync, the actual state is read from
+ * the kernel.
  */
 import {
   addressLine6,
@@ -32,11 +33,14 @@ import type { MeshPlan, MeshProxy, MeshRoute, MeshSysctl } from "../plan/plan.ts
 import { differenceOf } from "../plan/lists.ts";
 import { routeLine, ruleLine } from "./render.ts";
 
-/** All kernel state except the filter rules. Each map goes from an object's key to its command arguments. */
+/**
+ * All overlay networking state in the kernel except the filter rules. Each map goes from an object's identity to the
+ * `ip` or `bridge` arguments that create the object.
+ */
 export type RoutingState = DeviceState & {
   routes: Map<string, string>;
   rules: Map<string, string>;
-  /** Absent if there is no IPv6 state. */
+  /** The IPv6 routing state. Absent if IPv6 is not in use. */
   six?: RoutingState6;
 };
 export type RoutingState6 = Record<
@@ -45,12 +49,12 @@ export type RoutingState6 = Record<
 >;
 
 export type RoutingSteps = DeviceSteps & {
-  /** Like `ip` and `ipLast`, for `ip -6 -batch`. */
+  /** Commands for `ip -6 -batch`. `ip6` runs before the filter rules change, and `ip6Last` afterwards. */
   ip6: string[];
   ip6Last: string[];
 };
 
-/** Returns the routing state that the plan asks for. */
+/** Converts the desired configuration into a `RoutingState`, for comparison with the kernel. */
 export function desiredRouting(plan: MeshPlan): RoutingState {
   const byKey = <T>(items: T[], key: (item: T) => string, line: (item: T) => string) =>
     new Map(items.map((item) => [key(item), line(item)]));
@@ -70,12 +74,15 @@ export function desiredRouting(plan: MeshPlan): RoutingState {
   };
 }
 
-/** Reduces two plans to the routes and proxy entries that differ. In a large cluster nearly all are unchanged. */
+/**
+ * Strips the routes and proxy NDP entries that the old and new desired states have in common, so that only the
+ * differences are compared. In a large cluster nearly all entries are unchanged.
+ */
 export function changedRouting(
   before: MeshPlan,
   after: MeshPlan,
 ): { plan: MeshPlan; found: RoutingState } {
-  // Recreating the device removes all routes, so the full plan is needed.
+  // The VXLAN device will be recreated, which removes all its routes, so unchanged routes must be added again too.
   if (linkIdentity(before.link) !== linkIdentity(after.link)) {
     return { plan: after, found: desiredRouting(before) };
   }
@@ -131,8 +138,8 @@ export function observedAddresses6(interfaces: Interface[]): Map<string, string>
 }
 
 /**
- * Returns the commands that apply the plan. If the VXLAN device is recreated, its routes and neighbours are added
- * again.
+ * Returns the commands that turn the actual routing state (`found`) into the desired state (`plan`). If the VXLAN
+ * device is recreated, its routes and neighbours are added again.
  */
 export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
   const wanted = desiredRouting(plan);

@@ -1,4 +1,4 @@
-/** Counts drift, the kernel objects that differ from the plan, by kind. */
+/** Helpers for counting drift: kernel objects that differ from the desired state. */
 
 export type DriftKind =
   | "link"
@@ -16,7 +16,7 @@ export type DriftKind =
   | "iptables"
   | "ipsec";
 
-/** The number of objects of each kind. */
+/** The number of kernel objects that differed from the desired state, by kind of object. */
 export type DriftCounts = Partial<Record<DriftKind, number>>;
 
 export function countDrift(counts: DriftCounts, kind: DriftKind, number: number): void {

@@ -1,18 +1,19 @@
 /**
- * Plans the iptables rules that let shoal's traffic through the firewalls of Docker and the administrator. Pure.
+ * Computes the iptables rules that let shoal's traffic through the firewalls of Docker and the administrator. Does no
+ * I/O.
  *
- * - At the end of DOCKER-USER, after the administrator's filters: accepts for packets that shoal's forward chain
- *   permitted. They match shoal's mark, or the DNAT state if other software has marked the packet.
+ * - At the end of DOCKER-USER, after the administrator's filters: accept rules for packets that shoal's own forward
+ *   chain permitted. They match shoal's packet mark, or the DNAT state if other software has marked the packet.
  * - First in FORWARD: the jump to DOCKER-USER. A restarted dockerd inserts its bridge isolation before the jump, which
  *   would drop connections to published ports from other bridges.
- * - Directly after that jump: the same accepts, if DOCKER-USER has early RETURN rules, as with ufw-docker. Docker's
- *   rules would otherwise drop traffic that the administrator allowed.
- * - In INPUT, if it filters at all: accepts for DNS from shoal's bridges, for VXLAN (shoal's own rules admit only
- *   peers), for peer health checks and image layers through the tunnel, and for IPsec if a network is encrypted.
- * - In the raw table: an accept for packets from the VXLAN devices.
+ * - Directly after that jump: the same accept rules, if DOCKER-USER has early RETURN rules, as with ufw-docker.
+ *   Docker's rules would otherwise drop traffic that the administrator allowed.
+ * - In INPUT, if the host filters it: accept rules for DNS from shoal's bridges, for VXLAN (shoal's own rules admit
+ *   only peers), for health checks and image layers between nodes, and for IPsec if a network is encrypted.
+ * - In the raw table: an accept rule for packets from the VXLAN devices.
  *
  * Other software edits these chains too, so rules are deleted only by content and in one transaction
- * (`../shared-chains.ts`). IPv6 rules are added only if ip6tables filters, which most engines do not enable.
+ * (`../shared-chains.ts`). IPv6 rules are added only if ip6tables filters traffic, which most engines do not enable.
  */
 import {
   DNS_SERVER_PORT,
@@ -36,7 +37,10 @@ const USER_RULES = [
   `-m mark --mark ${MARK}/${MARK} -j ACCEPT`,
 ];
 
-/** Tags an accept that an administrator could also have written, so that only shoal's copy is ever deleted. */
+/**
+ * An ACCEPT target with the comment "shoal". The comment distinguishes shoal's rule from an otherwise identical rule of
+ * the administrator, which must never be deleted.
+ */
 const TAGGED_ACCEPT = "-m comment --comment shoal -j ACCEPT";
 const acceptUdp = (port: number) => `-p udp -m udp --dport ${port} ${TAGGED_ACCEPT}`;
 
@@ -52,7 +56,10 @@ function inputRules(dataPathPort: number, backendRules: readonly string[]): stri
   ];
 }
 
-/** Versions up to 0.2.0 served DNS on port 53. Left in place, these would open a user's DNS server to every task. */
+/**
+ * The accept rules of versions up to 0.2.0, which served DNS on port 53. They are removed because they would now expose
+ * a user's own DNS server on the host to every task.
+ */
 const OLD_DNS_RULES = ["tcp", "udp"].map(
   (protocol) => `-i ${BRIDGE_PATTERN} -p ${protocol} -m ${protocol} --dport 53 -j ACCEPT`,
 );
@@ -75,9 +82,10 @@ export function natTunnelRule(dataPathPort: number): string {
 const ACCEPT_TUNNELS = `-i ${MESH_DEVICE_PREFIX}+ -j ACCEPT`;
 
 /**
- * Returns the commands that repair the raw table's PREROUTING chain, given its `iptables -S` output. Docker 28 and
- * later drop packets there that reach a container from any device but its bridge. Docker appends its rules, so one
- * accept before the first drop is enough. The accept stays behind other rules, such as the iptables backend's.
+ * Returns the commands that repair the raw table's PREROUTING chain, given its `iptables -S` output. In that chain,
+ * Docker 28 and later drop packets that reach a container from any device except its bridge, including shoal's VXLAN
+ * devices. Docker appends its rules, so one accept rule before the first drop rule is enough. Earlier rules, such as
+ * the jump of the iptables backend, stay ahead of the accept rule.
  */
 export function planRaw(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
@@ -89,7 +97,8 @@ export function planRaw(output: string): string[][] {
     firstDrop === -1
       ? ["-A", "PREROUTING", ...words]
       : ["-I", "PREROUTING", String(firstDrop + 1), ...words];
-  // Delete first: of two equal rules, iptables would delete the new one.
+  // Delete the old rule before adding the new one. Otherwise iptables would delete the new rule, which is identical and
+  // comes first.
   return place === -1 ? [add] : [["-D", "PREROUTING", ...words], add];
 }
 
@@ -137,7 +146,9 @@ export function planFirewall(
   ];
 }
 
-/** Returns the commands that put shoal's accepts last in DOCKER-USER, and the jump to DOCKER-USER first in FORWARD. */
+/**
+ * Returns the commands that put shoal's accept rules last in DOCKER-USER, and the jump to DOCKER-USER first in FORWARD.
+ */
 function userChainCommands(chains: Chains): string[][] {
   const commands: string[][] = [];
   const run = (line: string) => commands.push(line.split(" "));
@@ -149,7 +160,8 @@ function userChainCommands(chains: Chains): string[][] {
   const old = rules.filter((rule) => USER_RULES.includes(rule));
   const last = rules.slice(Math.max(0, end - USER_RULES.length), end);
   if (old.length !== USER_RULES.length || !Bun.deepEquals(last, USER_RULES)) {
-    // Rule numbers count from 1. Of two equal rules, iptables deletes the first: the old one.
+    // Add the new rules at the end (rule numbers start at 1), then delete the old copies. Of two identical rules,
+    // iptables deletes the first, which is the old copy.
     for (const [place, rule] of USER_RULES.entries()) {
       run(
         end === rules.length
@@ -163,7 +175,8 @@ function userChainCommands(chains: Chains): string[][] {
   const jump = `-j ${USER_CHAIN}`;
   const endsEarly = rules.slice(0, end).some((rule) => /(^| )-j RETURN$/.test(rule));
   const first = endsEarly ? [jump, ...USER_RULES] : [jump];
-  // Docker moves the jump in two steps, so a repair between them can leave a duplicate.
+  // Also look for duplicates further down FORWARD. Docker moves the jump to DOCKER-USER in two steps, and a repair
+  // between those steps can leave a second copy.
   const isPlaced = (rule: string) => rule === jump || USER_RULES.includes(rule);
   const isAsWanted =
     Bun.deepEquals(forward.slice(0, first.length), first) &&
@@ -179,7 +192,7 @@ function inputCommands(
   chains: Chains,
   policies: ReadonlyMap<string, string>,
   ours: readonly string[],
-  /** Conditional or obsolete rules. They are deleted unless they are in `ours`. */
+  /** Rules that are obsolete or needed only at times. They are deleted from INPUT unless they are also in `ours`. */
   passing: readonly string[] = [],
 ): string[][] {
   const found = chains.get("INPUT") ?? [];

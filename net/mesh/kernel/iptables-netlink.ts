@@ -26,7 +26,10 @@ const COUNTER_PACKETS = 2;
 const IMMEDIATE_DATA = 2;
 const DATA_VERDICT = 2;
 const VERDICT_CHAIN = 2;
-/** A safety limit. A traversal that finds more chains than this has left shoal's trees. */
+/**
+ * A safety limit on the number of chains visited. Shoal never creates this many, so a traversal that exceeds it has
+ * strayed into other chains.
+ */
 const CHAINS_MAX = 65_536;
 /** Yield to the event loop after this many chains, which take about 5 ms. */
 const CHAINS_AT_ONCE = 64;
@@ -80,7 +83,8 @@ export async function readChainCounts(
       else seen.add(target);
     }
   }
-  // For a missing chain, the kernel returns an empty list rather than an error.
+  // Treat an empty result as "no such chains", because for a missing chain the kernel returns an empty list rather than
+  // an error.
   return counts.size === 0 ? undefined : counts;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Formats IPv6 objects as `ip -6` arguments. Planned and observed objects use the same format so that they can be
- * compared.
+ * Formats IPv6 addresses, routes and neighbours as `ip -6` arguments. Desired and actual objects use the same format so
+ * that they can be compared as strings.
  */
 import { MESH_DEVICE, ROUTE_PROTOCOL } from "../plan/names.ts";
 import type { MeshAddress6, MeshNeighbour6, MeshProxy, MeshRoute } from "../plan/plan.ts";

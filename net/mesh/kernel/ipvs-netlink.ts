@@ -60,7 +60,7 @@ const SERVICE = {
   stats64: 12,
 } as const;
 const STATS = { connections: 1 } as const;
-/** The flag that the kernel itself sets on a service. */
+/** IP_VS_SVC_F_HASHED, a flag that the kernel sets on every IPVS service by itself. */
 const FLAG_HASHED = 0x2;
 const TARGET = { address: 1, port: 2, method: 3, weight: 4, upper: 5, lower: 6 } as const;
 /** The NAT forwarding method. The other methods require the target to have the virtual IP. */
@@ -231,7 +231,8 @@ export function openIpvs(namespacePath?: string): Ipvs {
         const port = target.get(TARGET.port)?.readUInt16BE(0) ?? 0;
         const weight = target.get(TARGET.weight)?.readUInt32LE(0) ?? 0;
         const isNat = (target.get(TARGET.method)?.readUInt32LE(0) ?? 0) === METHOD_NAT;
-        // A target with another forwarding method gets an impossible weight, so that it is rewritten.
+        // Report the impossible weight -1 for a target that does not use NAT forwarding, so that it differs from the
+        // desired state and is rewritten.
         found.set(`${formatDigits(wanted, digits)} ${port}`, isNat ? weight : -1);
       }
       return found;

@@ -1,18 +1,19 @@
 /**
- * Converts a filter plan to IPVS services and computes the commands between two sets of services. Pure.
+ * Converts the desired load-balancing state to IPVS services, and computes the commands that turn one set of services
+ * into another. Does no I/O.
  *
  * Each virtual IP and each published port is one firewall-mark service. A virtual IP's service covers all ports and
  * protocols. A published port's service covers all host addresses and also maps the port.
  *
- * A task that is no longer ready keeps weight 0, so it gets no new connections but keeps existing ones. Once the task
- * is gone its target is removed, which breaks its connections.
+ * A task that is no longer ready stays with weight 0, so it gets no new connections but keeps existing ones. Once the
+ * task is gone its target is removed, which breaks its connections.
  *
- * Client affinity uses the stateless `mh` scheduler, which hashes the client address identically on every node and
- * moves few other clients when a target changes. Without `mh`, IPVS persistence is used instead: each node chooses
- * independently and forgets a client after three idle hours.
+ * Client affinity uses the stateless `mh` (Maglev hashing) scheduler. It hashes the client address identically on every
+ * node, and reassigns few clients when a target changes. Without `mh`, IPVS persistence is used instead: each node
+ * chooses independently and forgets a client after three idle hours.
  *
- * An IPv6 address does not fit in a mark, so an IPv6 virtual IP reuses the mark of the service's IPv4 address on the
- * same network. IPVS keeps the families apart.
+ * An IPv6 address does not fit in a firewall mark, so an IPv6 virtual IP reuses the mark of the service's IPv4 address
+ * on the same network. IPVS keeps the two families apart.
  */
 import { ipvsAddressMark, ipvsPortMark } from "../plan/names.ts";
 import type { Family, FilterPlan } from "../plan/plan.ts";
@@ -24,7 +25,7 @@ export type IpvsService = IpvsScheduling & {
   /** Maps `address port` to a weight. Port 0 keeps the original destination port. */
   targets: ReadonlyMap<string, number>;
 };
-/** The services of one family, by mark. */
+/** The IPVS services of one address family, keyed by firewall mark. */
 export type IpvsServices = ReadonlyMap<number, IpvsService>;
 
 export type IpvsCommand = { family: Family; mark: number } & (
@@ -54,8 +55,8 @@ export const BY_CLIENT: Record<IpvsAffinity, IpvsScheduling> = {
 export type VirtualIp = FilterPlan["virtualIps"][number];
 
 /**
- * Returns a function that gives the firewall mark of a virtual IP. An IPv6 address gets the mark of its IPv4
- * counterpart in the plan `ipv4`, which always exists in a valid plan.
+ * Returns a function that gives the IPVS firewall mark of a virtual IP. An IPv6 virtual IP gets the mark of the same
+ * service's IPv4 virtual IP on the same network, which is looked up in `ipv4` and always exists.
  */
 export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | undefined {
   let marks: Map<string, number> | undefined;
@@ -67,7 +68,7 @@ export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | 
   };
 }
 
-/** Returns the plan's IPVS services by firewall mark. */
+/** Returns the desired IPVS services, one per virtual IP and published port, keyed by firewall mark. */
 export function renderIpvs(
   plan: FilterPlan,
   markOf: (virtualIp: VirtualIp) => number | undefined = ipvsMarks(plan),
@@ -94,8 +95,8 @@ export function renderIpvs(
 }
 
 /**
- * Returns the commands that turn `before` into `after`. Run `removals` only after the rules that set their marks are
- * gone.
+ * Returns the IPVS commands that turn `before` into `after`. `removals` delete services; run them only after removing
+ * the iptables rules that direct traffic to those services.
  */
 export function diffIpvs(
   family: Family,

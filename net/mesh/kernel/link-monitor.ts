@@ -1,6 +1,6 @@
 /**
- * Streams kernel link events from a long-lived `ip -o monitor link`. Events only speed up the reaction; the periodic
- * check works without them.
+ * Streams kernel link events from a long-lived `ip -o monitor link`. The events only make repairs faster: the periodic
+ * drift check finds the same changes without them.
  */
 import { isBridgeName, isMeshDevice } from "../plan/names.ts";
 
@@ -13,8 +13,8 @@ export type LinkEvent =
 export type LinkMonitor = { stop(): void };
 
 /**
- * Runs the monitor until standard input closes, so that a killed agent leaves no process behind. The shell closes its
- * own copy of standard output, so the output ends when `ip` exits.
+ * A shell command that runs `ip monitor` until standard input closes, so that a killed agent leaves no process behind.
+ * The shell closes its own copy of standard output, so the agent sees end of file when `ip` exits.
  */
 const MONITOR = "ip -o monitor link </dev/null & exec >/dev/null; read -r _; kill $!";
 const RESTART_DELAY_MS = 1_000;
@@ -67,7 +67,8 @@ export function startLinkMonitor(
       try {
         await follow();
       } catch {
-        // The monitor failed to start or its pipe broke. The periodic check covers the gap.
+        // The monitor failed to start or its pipe broke. Until it is restarted, the periodic drift check detects link
+        // changes.
       }
       end();
       if (!state.isStopped) await Bun.sleep(RESTART_DELAY_MS);

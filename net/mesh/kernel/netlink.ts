@@ -31,7 +31,10 @@ const ATTR_NESTED = 0x8000;
 const ATTR_TYPE_MASK = 0x3fff;
 const HEADER_BYTES = 16;
 const RECEIVE_BYTES = 64 * 1024;
-/** The kernel responds during the send call. This timeout only keeps a lost response from hanging the mesh. */
+/**
+ * The timeout for a netlink response. The kernel normally responds before the send call returns, so this only keeps a
+ * lost response from blocking the thread forever.
+ */
 const RECEIVE_TIMEOUT_S = 5;
 
 /** Encodes an attribute, padded to a multiple of four bytes. */
@@ -217,7 +220,8 @@ export function inNamespace(path: string, make: () => number): number {
 }
 
 /**
- * Opens a namespace file. All errors are treated alike, because an exiting process can cause ENOENT, ESRCH or EACCES.
+ * Opens a network namespace file. All errors are reported as `unavailable`, because a process that is exiting can cause
+ * any of ENOENT, ESRCH and EACCES.
  */
 function openNamespace(path: string): number {
   try {

@@ -1,6 +1,6 @@
 /**
  * Describes the elements of nftables sets and maps. One description yields both the `nft` declaration and the netlink
- * encoding. Pure.
+ * encoding. Does no I/O.
  *
  * Elements are stored and compared in `nft` syntax, such as `10.0.0.2 . 1 : 10.0.0.3`. In the binary encoding, packet
  * fields are big-endian, while marks, zones and generated numbers are in host byte order.
@@ -10,7 +10,10 @@ import { addressDigits, syntaxOf } from "../plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../plan/names.ts";
 import type { Family } from "../plan/plan.ts";
 
-/** `turn` is the target index that a load-balancing rule generates. */
+/**
+ * The type of a field in an nftables set element. `turn` is the index of the target task that a load-balancing rule
+ * picks.
+ */
 export type NftField =
   | "address"
   | "device"
@@ -25,9 +28,9 @@ export type NftField =
 /** The fields of a set's or map's elements. Multiple fields in a key or value are concatenated. */
 export type NftShape = {
   key: readonly NftField[];
-  /** Present in maps only. */
+  /** The fields of the value. Present for maps and absent for sets. */
   value?: readonly NftField[];
-  /** Each element counts the packets that match it. */
+  /** True if each element counts the packets that match it. */
   hasCounter?: boolean;
 };
 
@@ -45,7 +48,10 @@ export type NftElementChange = {
 
 const JOINT = " . ";
 const DEVICE_BYTES = 16;
-/** An expression for `typeof` whose type fits any target index. */
+/**
+ * An nft expression that is used with `typeof` to declare the type of a target task index. Its range is large enough
+ * for any index.
+ */
 const TARGET_INDEX_EXPRESSION = "numgen random mod 65536";
 
 /** Returns a field's `nft` syntax. Some fields have only a type name, and some only an expression for `typeof`. */

@@ -53,11 +53,14 @@ const GENERATION_ID = 1;
 /** The size limit for the elements in one message, since an attribute's length field has 16 bits. */
 const LIST_BYTES_MAX = 32 * 1024;
 /**
- * A batch must fit in the default socket buffer of 200 KiB. Larger changes use `nft`, whose overhead is then
- * negligible.
+ * The maximum size of a netlink batch, which must fit in the default socket buffer of 200 KiB. Larger changes use the
+ * `nft` command, whose startup cost is negligible at that size.
  */
 const BATCH_BYTES_MAX = 128 * 1024;
-/** All acknowledgements, at 768 bytes each, must fit in the 200 KiB receive buffer. */
+/**
+ * The maximum number of messages in a batch. Their acknowledgements take 768 bytes each and must fit in the 200 KiB
+ * receive buffer.
+ */
 const BATCH_MESSAGES_MAX = 128;
 
 /** The nftables operations that are available over netlink. */
@@ -71,7 +74,7 @@ export type Nft = {
   readGeneration(): number | undefined;
 };
 
-/** A message without its sequence number. `what` describes it in error messages. */
+/** A netlink message that has no sequence number yet. The `what` field describes the operation in error messages. */
 export type NftMessage = { what: string; type: number; flags: number; body: Buffer };
 
 /** Prepends the nfnetlink header to the attributes. */
@@ -147,7 +150,8 @@ export function openNft(
   let socket: NetlinkSocket | undefined;
   let sequence = 0;
   /**
-   * Set once a response is lost. Netlink is then disabled, since each further request could block until its timeout.
+   * True once a netlink response has been lost. Netlink is then disabled, since each further request could block until
+   * its timeout.
    */
   let isMute = false;
 
@@ -229,7 +233,7 @@ export function openNft(
           return parseAttributes(answer.payload.subarray(4)).get(GENERATION_ID)?.readUInt32BE(0);
         }
       } catch {
-        // Without the generation, every drift check inspects the table.
+        // The ruleset generation number is only an optimization. Without it, every drift check lists the table.
         return undefined;
       }
     },

@@ -1,6 +1,7 @@
 /**
- * Parses the output of `ip`, `bridge` and `sysctl` into the canonical form that `diff.ts` produces from a plan. An
- * object with unexpected fields gets a value that matches no plan, so it is replaced. Pure.
+ * Parses the output of `ip`, `bridge` and `sysctl` into the same canonical form that `diff.ts` uses for the desired
+ * state. An object with unexpected fields gets a value that never equals a desired object, so the comparison replaces
+ * it.
  */
 import {
   ENCRYPTED_DEVICE,
@@ -81,7 +82,7 @@ type RuleJson = {
   goto?: number;
   table?: string;
   iif?: string;
-  /** `all` if the rule matches any source. */
+  /** The rule's source selector, which is `all` if the rule matches any source. */
   src?: string;
 };
 /** The fields that shoal's rules can have in `ip -j rule` output. Source: iproute2, ip/iprule.c. */
@@ -244,7 +245,8 @@ export function parseRules(text: string): Map<string, string> {
   for (const entry of parseList<RuleJson>(text)) {
     const { priority, src = "all", fwmark, iif } = entry;
     const isPlain = src === "all" && Object.keys(entry).every((name) => RULE_FIELDS.has(name));
-    // Shoal never writes such a rule, so leave it alone even if its priority is in shoal's range.
+    // Skip rules with selectors that shoal never uses. They belong to other software, even if their priority is in
+    // shoal's range.
     if (priority === undefined || !isPlain || (fwmark ?? iif) === undefined) continue;
     const line = lineOfRule({ ...entry, priority });
     const isOurs = isOurPriority(priority) && hasOurSelector(entry);
@@ -267,10 +269,16 @@ function lineOfRule(entry: RuleJson & { priority: number }): string {
   return ruleLine(goto === undefined ? { ...base, table } : { ...base, goto });
 }
 
-/** Version 0.1.0 selected by the node's bits alone; its rules are replaced after an upgrade. */
+/**
+ * The fwmark masks that identify shoal's policy routing rules. Only version 0.1.0 used MARK_NODE_MASK alone; it is
+ * listed so that those rules are replaced after an upgrade.
+ */
 const RULE_MASKS: readonly number[] = [MARK_RETURN, RETURN_MASK, MARK_NODE_MASK];
 
-/** A priority does not prove ownership: any program may add a rule in our range. */
+/**
+ * Returns true if the policy routing rule selects by one of shoal's fwmark masks or bridges. The priority alone does
+ * not prove ownership, because any program may add a rule in shoal's priority range.
+ */
 function hasOurSelector({ iif, fwmask }: RuleJson): boolean {
   return iif === undefined ? RULE_MASKS.includes(Number(fwmask)) : isBridgeName(iif);
 }

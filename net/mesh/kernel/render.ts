@@ -1,12 +1,12 @@
 /**
- * Renders plans as input for `nft`, `ip` and `bridge`. Pure.
+ * Renders the desired networking state as input for `nft`, `ip` and `bridge`, without I/O.
  *
- * In the nftables table, only set and map elements change with tasks. They are kept as objects so that an update can
+ * When tasks change, only the elements of nftables sets and maps change. They are kept as objects so that an update can
  * send just the elements that differ. The base chains are constant and only do lookups.
  *
- * Load balancing uses shared maps from (address, index) to target, with one chain per number of targets instead of one
- * per service. A map inside a rule would be an anonymous set, and `nft` reads the list of all sets and chains for every
- * change.
+ * Load balancing uses shared maps from (address, index) to target task. Services with the same number of targets share
+ * one chain. A map per service inside a rule would be an anonymous set, which is slow at scale because `nft` reads the
+ * list of all sets and chains for every change.
  *
  * IPv4 and IPv6 each have a table with the same structure (`../plan/family.ts`).
  */
@@ -47,9 +47,12 @@ export type NftSet = {
   name: string;
   /** The set's type and flags in `nft` syntax. */
   declaration: string;
-  /** Undefined for interval sets, which are only ever replaced with the whole table. */
+  /**
+   * The field types of the set's elements. Undefined for interval sets, which are never updated element by element but
+   * only by replacing the whole table.
+   */
   shape: NftShape | undefined;
-  /** Key to value; the value is undefined in sets. */
+  /** The elements, by key. The value is undefined for sets and defined for maps. */
   elements: Map<string, string | undefined>;
 };
 export type NftTable = {
@@ -62,11 +65,11 @@ export type NftTable = {
 
 /** Optional features of nft and the kernel. */
 export type NftFeatures = {
-  /** Set elements can have packet counters. */
+  /** True if set elements can have packet counters. */
   hasCounters: boolean;
 };
 
-/** Sets that count new connections, by address and by protocol and port. */
+/** The names of the nftables sets that count new connections: per virtual IP, and per published port. */
 export const ADDRESS_COUNTERS = "viphits";
 export const PORT_COUNTERS = "porthits";
 /**
@@ -83,8 +86,8 @@ const hex = (value: number) => `0x${value.toString(16)}`;
 const quote = (device: string) => `"${device}"`;
 
 /**
- * Renders the whole table for a plan. Virtual IPs without targets go in the set `dead`, and packets to them are
- * rejected.
+ * Renders the whole nftables table for the desired state. Virtual IPs without ready tasks go in the set `dead`, and
+ * packets to them are rejected.
  */
 export function renderNftTable(
   plan: FilterPlan,
@@ -142,7 +145,7 @@ function topologySets(plan: FilterPlan): NftSet[] {
     { key: ["mac"], value: ["zone"] },
     marked.map(({ mac, index }) => [mac, String(index)] as const),
   );
-  // The VXLAN underlay is always IPv4.
+  // Only the IPv4 table needs the peers' addresses, because nodes always exchange VXLAN packets over IPv4.
   if (plan.family === "ipv4") {
     add(
       "set",
@@ -262,19 +265,22 @@ function portKey(port: FilterPlan["ports"][number]): string {
 }
 
 /**
- * Load-balancing chains are created in blocks of this many target counts, and the first block always exists, so scaling
- * a service usually changes only elements. Adding a chain is slow, and nft 1.0.6 cannot add a published-port chain to
- * an existing table, so the whole table is then replaced.
+ * The number of load-balancing chains that are created together. There is one chain per number of target tasks (1 to 8,
+ * 9 to 16, and so on), and the first block always exists, so scaling a service rarely adds a chain. That matters
+ * because adding a chain is slow, and nft 1.0.6 can add a published-port chain only by replacing the whole table.
  */
 const COUNTS_BLOCK = 8;
 
-/** Returns all target counts in the block that contains `count`. */
+/**
+ * Returns the block of consecutive target counts that contains `count`, for example 9 to 16 for 11. The load-balancing
+ * chains of one block are created together.
+ */
 function countsInBlock(count: number): number[] {
   const first = count - ((count - 1) % COUNTS_BLOCK);
   return Array.from({ length: COUNTS_BLOCK }, (_, place) => first + place);
 }
 
-/** The properties that select a load-balancing chain. */
+/** The properties of a virtual IP or published port that determine which shared load-balancing chain it uses. */
 type Spread = { targets: { length: number }; hasAffinity: boolean; isSnat?: boolean };
 
 function spreadName(kind: "vip" | "pub", { targets, hasAffinity, isSnat }: Spread): string {
@@ -283,7 +289,10 @@ function spreadName(kind: "vip" | "pub", { targets, hasAffinity, isSnat }: Sprea
   return `${kind}_${targets.length}${way === "" ? "" : `_${way}`}`;
 }
 
-/** Returns the load-balancing chains: for each mode, the blocks of target counts that are in use. */
+/**
+ * Returns the load-balancing chains that the services need. There is one chain for each combination of balancing mode
+ * and number of target tasks, created in blocks of consecutive numbers.
+ */
 export function spreadChains(plan: FilterPlan): NftTable["chains"] {
   const chains: NftTable["chains"] = new Map();
   const add = (
@@ -370,16 +379,19 @@ function inboundChains(plan: FilterPlan): string[] {
   const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
   const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
   return [
-    // The VXLAN underlay is always IPv4.
+    // Only the IPv4 table needs to protect the VXLAN port, because nodes always exchange VXLAN packets over IPv4.
     ...(isIpv4
       ? [
           ...chain("vx_in", "type filter hook input priority raw + 10;", [
-            // Match shoal's VNIs (at bit 96 of the UDP header), because other software may use the same port.
+            // Drop VXLAN packets from hosts outside the cluster. Match only shoal's VNIs (at bit 96 from the start of
+            // the UDP header), because other software may use the same port.
             `udp dport ${ports} @th,96,24 { ${MESH_VNI}, ${ENCRYPTED_VNI} } ip saddr != @peers drop`,
-            // NAT tunnel addresses are valid only on the tun device. On any other interface they are spoofed.
+            // Peers behind NAT have placeholder addresses, which are valid only on the NAT tunnel's tun device. On any
+            // other interface such a source address is spoofed.
             plan.peers.some(({ address }) => isNatTunnelAddress(address)) &&
               `udp dport ${ports} ip saddr { ${NAT_TUNNEL_SUBNETS.join(", ")} } iifname != ${quote(NAT_TUNNEL_DEVICE)} drop`,
-            // This backs up the IPsec policies in case they are flushed.
+            // Drop unencrypted packets on the VXLAN port of encrypted networks, in case the IPsec policies have been
+            // flushed.
             secure !== undefined && `udp dport ${secure} meta ipsec missing drop`,
           ]),
           ...chain("raw_out", "type filter hook output priority raw;", [
@@ -396,18 +408,21 @@ function inboundChains(plan: FilterPlan): string[] {
       `${ip} daddr ${words.loopback} drop`,
       // Anti-spoofing: a container may only use source addresses from its own network.
       `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${words.nft.unsourced} drop`,
-      // A client that reaches one task from the same source port through two ingress nodes creates two identical flows
-      // here. A conntrack zone per ingress node, in the original direction only, keeps them apart.
+      // Use a separate conntrack zone for each node that forwards external clients, in the original direction only.
+      // Otherwise a client that reaches one task through two nodes from the same source port would create two identical
+      // conntrack entries.
       `iifname ${mesh} ${ip} saddr != @pools ct original zone set ether saddr map @mac2zone`,
     ]),
-    // Run after other software, which may copy the whole connection mark to the packet, as WireGuard does for all UDP.
+    // This priority runs after the mangle rules of other software, which may overwrite the packet mark. WireGuard, for
+    // example, copies the whole connection mark to every UDP packet.
     ...chain("mark_pre", "type filter hook prerouting priority mangle + 5;", [
-      // Record the ingress node of an external client, and mark replies so that they are routed back through it. Only
-      // connections to a task address came through another node; on others, these mark bits may belong to other
-      // software.
+      // Store the index of the node that an external client connected to in the connection mark, and mark replies so
+      // that they are routed back through that node. Replies are marked only if the original destination is a task
+      // address; on other connections, the same mark bits may belong to other software.
       `iifname ${mesh} ct direction original ${ip} saddr != @pools ct mark set ether saddr map @mac2node`,
       `iifname @bridges ct direction reply ct original ${ip} daddr @pools ct mark & ${node} != 0 meta mark set ct mark & ${node} | ${returning}`,
-      // Check internal networks before DNAT, so that published ports still count as the host's ports.
+      // Block containers on internal networks from the host's addresses. This must happen before DNAT, while
+      // connections to published ports still have the host as their destination.
       internalBridges !== "" &&
         `iifname { ${internalBridges} } ct state new fib daddr type local goto internal`,
     ]),
@@ -427,24 +442,28 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
     (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
   );
   /**
-   * A lookup without a verdict, which only increments the element's counter. NAT chains see one packet per connection.
+   * Enables a counting rule if the kernel supports counters. Such a rule has no verdict and only increments the counter
+   * of the matching set element. NAT chains see only the first packet of a connection, so it counts connections.
    */
   const count = (rule: string) => features.hasCounters && rule;
   return [
     // Run before Docker's DNAT rules, which have priority dstnat.
     ...chain("nat_pre", "type nat hook prerouting priority dstnat - 5;", [
       count(`iifname @bridges ${ip} daddr @${ADDRESS_COUNTERS}`),
-      // DNAT also applies to virtual IPs of other networks. The forward chain then drops those packets.
+      // This applies DNAT even if the virtual IP belongs to a network other than the sender's. The forward chain drops
+      // those packets later.
       `iifname @bridges ${ip} daddr vmap @vips`,
       `iifname ${mesh} return`,
-      // Before published ports: a service that publishes port 53 must not catch queries to the cluster's DNS.
+      // Redirect DNS before handling published ports, so that a service that publishes port 53 does not receive queries
+      // for the cluster's DNS server.
       ...redirectDns,
       `${ip} daddr @gateways return`,
       count(`fib daddr type local meta l4proto . th dport @${PORT_COUNTERS}`),
       "fib daddr type local meta l4proto . th dport vmap @ports",
     ]),
     ...chain("nat_out", "type nat hook output priority -105;", [
-      // Skip ::1, so that connections are refused at once. The kernel would drop replies to ::1 from other interfaces.
+      // Do not apply DNAT to connections to ::1, so that they are refused immediately. With DNAT they would hang,
+      // because the kernel drops replies to ::1 that arrive from another interface.
       !isIpv4 && `${ip} daddr ${words.loopback} return`,
       count(`${ip} daddr @${ADDRESS_COUNTERS}`),
       `${ip} daddr vmap @vips`,
@@ -456,13 +475,17 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
     ...chain("nat_post", "type nat hook postrouting priority srcnat - 5;", [
       `${ip} saddr . ${ip} daddr @hairpin masquerade`,
       `${published} jump pub_post`,
-      // Without br_netfilter, the reply from a task on the same node would bypass conntrack.
+      // Without br_netfilter, replies from a task on the same bridge would bypass conntrack and keep the task's address
+      // instead of the virtual IP. Masquerading forces them back through the host.
       !plan.hasBrNetfilter && "ct status dnat iifname @bridges oifname @bridges masquerade",
       // Masquerade outbound traffic. Traffic that stays on the host keeps its source address.
       `${ip} saddr @pools oifname != @ifs oifname != "lo" masquerade`,
     ]),
-    // Masquerade a connection to a published port if: this node has no return mark (index above 4,095) and the task is
-    // remote; the port's policy is snat; or the client is an overlay address, loopback, or the task's own node.
+    // Masquerade a connection to a published port in these cases:
+    // - The task is remote and this node's index (above 4,095) does not fit in the packet mark that routes replies
+    //   back.
+    // - The port is configured with the `snat` policy.
+    // - The client is an overlay address, loopback, or the node that runs the task.
     ...chain("pub_post", "", [
       plan.isBeyondMarks === true && `oifname ${mesh} masquerade`,
       `ct mark & ${hex(MARK_SNAT)} != 0 masquerade`,
@@ -481,7 +504,9 @@ function filterChains(plan: FilterPlan): string[] {
   const secretSubnets = plan.encryptedSubnets ?? [];
   const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
   const returning = hex(MARK_RETURN);
-  /** Clears these bits of the packet mark and keeps the bits of other software. */
+  /**
+   * Returns an nft statement that clears the given bits of the packet mark and keeps the bits that other software uses.
+   */
   const unmark = (bits: number) => `meta mark set meta mark & ${hex(~bits >>> 0)}`;
   const refuse = [
     // Reject TCP with a reset. The kernel ignores an ICMP error that arrives during the connect() call, so the client
@@ -497,12 +522,13 @@ function filterChains(plan: FilterPlan): string[] {
       secret.length > 0 && `iifname { ${secretBridges} } oifname ${quote(MESH_DEVICE)} drop`,
       ...refuse,
       "ct state established,related goto permit",
-      // Leave an existing packet mark unchanged, since other software may match the whole mark. DOCKER-USER accepts
-      // these packets by their DNAT state.
+      // If other software has already marked a packet to a published port, do not add the permit bit, since that
+      // software may match the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
       `${published} meta mark != 0 accept`,
       `${published} goto permit`,
-      // Standalone containers and external clients may only reach ports that Docker publishes (host mode). The sending
-      // node must enforce this: after Docker masquerades a packet, other nodes cannot tell it from the host's.
+      // Apart from the service ports permitted above, traffic from outside the overlay networks may reach only ports
+      // that Docker itself publishes (host mode). The sending node must enforce this: once Docker has masqueraded a
+      // standalone container's packet, other nodes cannot tell it from the host's own traffic.
       "iifname != @ifs ct status dnat accept",
       "iifname != @ifs drop",
       // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
@@ -512,16 +538,19 @@ function filterChains(plan: FilterPlan): string[] {
       `oifname @bridges oifname . ${ip} saddr . ${ip} daddr @same goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} daddr . meta l4proto . th dport @pubtasks goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} saddr @meships goto permit`,
-      // Block other traffic from internal networks. Docker does too, but not with `--iptables=false` and usually not
-      // for IPv6.
+      // Drop all remaining traffic from internal networks. Docker does that too, but not with `--iptables=false` and
+      // usually not for IPv6.
       internalBridges !== "" && `iifname { ${internalBridges} } drop`,
-      // Permit ports that Docker publishes on this host, which lead to another bridge. Virtual IPs are excluded.
+      // Permit connections to ports that Docker itself publishes on this host, whose DNAT leads to a container on
+      // another bridge. Connections whose original destination is an overlay address, such as a virtual IP, are
+      // excluded.
       `iifname @bridges oifname != ${mesh} ct status dnat ct original ${ip} daddr != @pools goto permit`,
       // Drop traffic between networks. Outbound traffic is left to Docker's rules.
       "iifname @bridges oifname @ifs drop",
       `iifname ${mesh} drop`,
     ]),
-    // Virtual IPs are routed to the VXLAN device, so the host's other packets skip the lookups.
+    // Reject the host's own connections to virtual IPs that have no ready task. Virtual IPs are routed to the VXLAN
+    // device, so packets that leave through other devices skip the lookup.
     ...chain("refuse_out", "type filter hook output priority filter - 5;", [
       // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
       isIpv4 && "oifname @ifs icmp type redirect drop",
@@ -536,7 +565,8 @@ function filterChains(plan: FilterPlan): string[] {
       // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
       secretSubnets.length > 0 &&
         `${ip} daddr { ${secretSubnets.join(", ")} } oifname != { ${secretWays.join(", ")} } drop`,
-      // Clear the return mark. The outer VXLAN packet inherits it and would be routed into the tunnel again.
+      // Clear the mark that routes replies back to the node that the client connected to. The outer VXLAN packet would
+      // inherit the mark and be routed into the tunnel again.
       `meta mark & ${returning} != 0 ${unmark(RETURN_MASK)}`,
       `meta mark & ${hex(MARK_PERMIT)} != 0 ${unmark(MARK_PERMIT)}`,
     ]),

@@ -1,4 +1,4 @@
-/** Sorting and formatting of IPv4 and IPv6 addresses in plans. Pure. */
+/** Helpers for sorting and formatting IPv4 and IPv6 addresses. */
 import { parseIpv4 } from "../../../core/ipv4.ts";
 import { compareText } from "./lists.ts";
 

@@ -1,6 +1,7 @@
 /**
- * Reduces two filter plans to the entries that differ, so that changing one task does not render all services. Most
- * backend rules depend on a single entry, so comparing the reduced plans yields the same commands. Pure.
+ * Reduces the old and new desired filter states (plans) to the entries that differ, so that changing one task does not
+ * render the rules of all services. Most rules depend on a single entry, so comparing the reduced plans yields the same
+ * commands as comparing the full plans.
  */
 import type { FilterPlan } from "./plan.ts";
 import { differenceOf } from "./lists.ts";
@@ -9,8 +10,8 @@ type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps"
 type Entry<Name extends ListName> = FilterPlan[Name][number];
 
 /**
- * Returns both plans without the task and service entries that they share. Networks, peers and node addresses are kept
- * in full.
+ * Returns copies of the old and new desired state without the task and service entries that are identical in both.
+ * Networks, peers and node addresses are kept in full.
  */
 export function changedParts(
   before: FilterPlan,
@@ -81,7 +82,10 @@ function isSamePort(a: Entry<"ports">, b: Entry<"ports">): boolean {
   );
 }
 
-/** Reduces each target list to whether it is empty. The iptables dispatch trees depend on nothing more. */
+/**
+ * Returns a copy of `plan` in which each list of target tasks is replaced by whether it has any entries. If two such
+ * copies are equal, the iptables chains that dispatch to services need no change.
+ */
 export function membershipOf(plan: FilterPlan): object {
   const member = <Item extends { targets: string[]; unready: string[] }>(item: Item) => ({
     ...item,

@@ -1,6 +1,6 @@
 /**
- * Selects the table entries to plan. Invalid or conflicting entries are skipped and reported in `conflicts`. The choice
- * does not depend on the order in which entries arrived. Pure.
+ * Selects the entries of the endpoint table that this node will configure. Invalid or conflicting entries are skipped
+ * and reported in `conflicts`. The selection does not depend on the order in which entries arrived.
  */
 import type { Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { Network } from "../../../core/objects/network.ts";
@@ -14,9 +14,10 @@ import { compareText } from "./lists.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /**
- * Selects the peers, each with the address that reaches it from this node. If several have the same address, as after a
- * rejoin, the newest wins, unless it has never connected and so has no hostname. The newest has the highest mesh
- * address, because those are allocated sequentially while indexes are reused.
+ * Selects the peer nodes to configure, each with the address at which this node reaches it. If several nodes have the
+ * same address, as after a host rejoins, the newest node wins, unless it has never connected (it has no hostname yet).
+ * The newest node is the one with the highest mesh address, because mesh addresses are allocated sequentially while
+ * node indexes are reused.
  */
 export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): Peer[] {
   const byAddress = new Map<string, Peer>();
@@ -107,8 +108,8 @@ export function portKey({ publishedPort, protocol }: PortEntry): string {
 }
 
 /**
- * Selects the published ports of each service. If two services claim a port, the first by ID gets it. `taken` holds the
- * ports already in use, and the selected ports are added to it.
+ * Selects the published ports of each service. If two services claim a port, the service with the lower ID gets it.
+ * `taken` holds the ports already in use, and the selected ports are added to it.
  */
 export function choosePorts(
   services: Iterable<ServiceEntry>,
@@ -121,7 +122,7 @@ export function choosePorts(
     for (const port of service.ports) {
       const { protocol, publishedPort, targetPort } = port;
       const key = portKey(port);
-      // One invalid value would make nft reject the whole transaction.
+      // Skip an invalid port here, because a single invalid value would make nft reject the whole transaction.
       if (!PROTOCOLS.has(protocol) || !isPort(publishedPort) || !isPort(targetPort)) {
         conflicts.push(`service ${service.name}: invalid port mapping ${key} to ${targetPort}`);
         continue;
@@ -138,7 +139,10 @@ export function choosePorts(
   return chosen;
 }
 
-/** Selects the virtual IPs. If two services have the same address or chain name, the first by ID gets it. */
+/**
+ * Selects the virtual IPs to configure. If two services have the same address or chain name, the service with the lower
+ * ID gets it.
+ */
 export function chooseVirtualIps(
   virtualIps: FilterPlan["virtualIps"],
   conflicts: string[],

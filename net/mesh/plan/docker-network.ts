@@ -27,9 +27,14 @@ export function overlayMtu(underlayMtu: number): number {
 
 /** The driver option that gives the MTU of the path between the hosts. */
 export const MTU_OPTION = "com.docker.network.driver.mtu";
-/** The lower bound leaves IPv4's minimum of 68 bytes after encapsulation and encryption. */
+/**
+ * The valid range of the MTU option. The minimum leaves containers the 68 bytes that IPv4 requires after VXLAN and
+ * IPsec overhead.
+ */
 export const MTU_OPTION_RANGE = { min: 156, max: 65_535 };
-/** Linux turns IPv6 off on a device with a smaller MTU. Source: RFC 8200, section 5. */
+/**
+ * The smallest MTU that IPv6 allows. Linux disables IPv6 on a device with a smaller MTU. Source: RFC 8200, section 5.
+ */
 export const IPV6_MTU_MIN = 1_280;
 
 /** Returns the value of the MTU option, or undefined when it is absent, 0 or unusable. */
@@ -53,9 +58,9 @@ export function networkMtu(
 }
 
 /**
- * Body of POST /networks/create for an overlay network with a subnet: a plain bridge with the same
- * subnet and gateway on every node. It has the network's own name, because libnetwork chooses a
- * container's default route by network name and the mesh must choose the same one.
+ * Returns the body of the POST /networks/create request that implements an overlay network on this node: a plain bridge
+ * network with the same subnet and gateway on every node. It keeps the overlay network's name, because libnetwork
+ * chooses a container's default route by network name, and shoal must be able to predict that choice.
  */
 export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkBody {
   const { subnet, gateway, subnet6, gateway6, spec } = network;
@@ -79,13 +84,15 @@ export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkB
     },
     Options: {
       "com.docker.network.bridge.name": bridgeName(network.id),
-      // Shoal masquerades outbound traffic itself, because traffic to containers on other nodes must keep its source.
+      // Disable Docker's masquerading, which would also rewrite the source address of traffic to containers on other
+      // nodes. Shoal masquerades outbound traffic itself.
       "com.docker.network.bridge.enable_ip_masquerade": "false",
-      // The engine's default-network-opts for bridges must not separate the containers of one overlay network.
+      // Allow traffic between containers explicitly, in case dockerd's `default-network-opts` disables it for bridge
+      // networks.
       "com.docker.network.bridge.enable_icc": "true",
       [MTU_OPTION]: String(mtu),
-      // Docker 28.2 and later drop packets to container addresses that come from other devices,
-      // except from those named here; earlier engines ignore the option.
+      // Docker 28.2 and later drop packets to container addresses that arrive from any device not named here, so name
+      // the VXLAN device. Earlier versions ignore the option.
       "com.docker.network.bridge.trusted_host_interfaces": isEncrypted(network)
         ? ENCRYPTED_DEVICE
         : MESH_DEVICE,

@@ -1,10 +1,11 @@
 /**
- * Plans the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks. Pure.
+ * Computes the desired VXLAN device, IPsec policies and security associations (SAs) of encrypted networks, without I/O.
  *
  * - Encrypted networks use a separate VXLAN device and UDP port. The policies require ESP on that port for each peer
  *   and block all other traffic on it, so a missing SA drops packets instead of exposing them.
- * - A node accepts every cluster key with every generation of each peer. It sends to a peer with the newest key that
- *   the peer reports having installed (core/encryption/mesh-keys.ts).
+ * - An SA's key is derived from a cluster key and a random value chosen by the sender, its "generation" (esp.ts). A
+ *   node has inbound SAs for every combination of cluster key and peer generation. It sends with the newest cluster key
+ *   that the peer reports having installed (core/encryption/mesh-keys.ts).
  */
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
 import type { MeshKeys, Peer } from "../../../core/dispatcher/assignment.ts";
@@ -14,13 +15,19 @@ import type { MeshLink } from "./plan.ts";
 
 type MeshKey = MeshKeys["keys"][number];
 
-/** A node reports its newest generation and the previous one. */
+/**
+ * The number of key generations (random inputs to a node's outbound IPsec keys) that each node reports: the newest and
+ * the previous one.
+ */
 export const GENERATIONS_MAX = 2;
 
 export type EncryptionPolicy = {
   direction: "in" | "out";
   port: number;
-  /** Undefined for the catch-all policy, which blocks. */
+  /**
+   * The pair of hosts whose traffic must be encrypted. Undefined for the catch-all policy, which blocks all other
+   * traffic on the port.
+   */
   between?: { source: string; target: string };
 };
 
@@ -28,24 +35,36 @@ export type Outbound = {
   peerId: string;
   keyId: string;
   target: string;
-  /** The SA for each of this node's generations, newest last. */
+  /**
+   * The outbound security association for each of this node's key generations (random inputs to key derivation), newest
+   * last.
+   */
   byGeneration: { generation: string; association: Association }[];
 };
 
 export type EncryptionPlan = {
   link: MeshLink;
-  /** The device's addresses: the mesh address and the `net doctor` probe address. */
+  /**
+   * The addresses of the encrypted VXLAN device: the node's address inside the overlay, and the address that `shoal net
+   * doctor` probes.
+   */
   addresses: string[];
   peers: { address: string; mac: string }[];
   policies: EncryptionPolicy[];
-  /** This node's generations, as the managers know them. */
+  /** This node's key generations (random inputs to its outbound IPsec keys) that the managers have confirmed. */
   generations: string[];
-  /** Absent while the keys are unknown, as after a start without managers. Existing SAs are then left in place. */
+  /**
+   * The IPsec security associations (SAs) derived from the cluster's keys. Absent while the keys are unknown, as after
+   * a start without managers; existing SAs are then left in place.
+   */
   keyed?: {
     keyIds: string[];
     inbound: Association[];
     outbound: Outbound[];
-    /** Outbound SAs that may remain until their key or generation is dropped. The kernel sends with the newest SA. */
+    /**
+     * The outbound security associations that may stay in the kernel because their key is still valid. If there are
+     * several for one peer, the kernel sends with the newest.
+     */
     allowed: Association[];
   };
 };
@@ -59,7 +78,10 @@ export type EncryptionInput = {
   underlayMtu: number;
 };
 
-/** Returns the encryption plan, or undefined if the cluster has no encrypted network. */
+/**
+ * Returns the desired VXLAN device and IPsec configuration for encrypted networks, or undefined if the cluster has no
+ * encrypted network.
+ */
 export function planEncryption(input: EncryptionInput): EncryptionPlan | undefined {
   const { self, peers, keys } = input;
   if (!input.networks.some(isEncrypted)) return undefined;
@@ -131,7 +153,7 @@ function planAssociations(
   return { keyIds: keys.map(({ id }) => id), inbound, outbound, allowed };
 }
 
-/** Caches derived keys. Plans are recomputed often, while the keys stay the same for hours. */
+/** Caches derived IPsec keys. The desired state is recomputed often, while the keys stay the same for hours. */
 const espCache = new Map<string, Pick<Association, "spi" | "key">>();
 const ESP_CACHE_MAX = 20_000;
 

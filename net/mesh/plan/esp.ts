@@ -1,14 +1,14 @@
 /**
- * Derives the keys and SPIs of the IPsec security associations (SAs) between nodes. Pure.
+ * Derives the keys and SPIs of the IPsec security associations (SAs) between nodes.
  *
  * AES-GCM must never reuse a (key, nonce) pair. The kernel builds the nonce from the SA's salt, a 64-bit sequence
  * number that cannot wrap (ESN), and a per-SA random constant. Nonces are therefore unique within an SA, and two SAs
  * must never share a key.
  *
  * An SA's key is derived from the cluster key (rotated every 12 hours), the sender, the receiver and the sender's
- * generation. A generation is 124 random bits plus an epoch (core/encryption/key-epochs.ts), created by the process
- * that installs the SA. That process installs each SA at most once (encryption.ts, `made`). A lost SA is never
- * recreated: the node creates a new generation and announces it to its peers.
+ * "generation". A generation is 124 random bits plus a small rotating counter, the epoch
+ * (core/encryption/key-epochs.ts). The sending process picks the generation and installs each SA at most once
+ * (encryption.ts). A lost SA is never recreated: the node picks a new generation and announces it to its peers.
  */
 import { hkdfSync } from "node:crypto";
 import { assert } from "../../../core/assert.ts";
@@ -32,7 +32,10 @@ const SALT_BYTES = 4;
 const SPI_BITS = 20;
 /** Lower SPIs are reserved (RFC 4303 §2.1). */
 const SPI_MIN = 256;
-/** The bits for two epochs: the key's and the generation's. */
+/**
+ * The number of SPI bits that hold two rotating 2-bit counters (epochs): one for the cluster key and one for the
+ * sender's key generation.
+ */
 const EPOCH_BITS = 4;
 
 export type EspParties = {
@@ -70,8 +73,9 @@ export function deriveEsp(
 }
 
 /**
- * Builds the SPI from the sender's index and 20 derived bits. That leaves only the range of index 0 for nodes with an
- * index above 4,095. Each of those gets 16 SPIs, selected by the epochs of the key and the generation.
+ * Builds an SPI from the sender's node index (upper 12 bits) and 20 derived bits. Indexes above 4,095 do not fit, so
+ * those nodes share the unused range of index 0. Each of them gets 16 SPIs there, selected by the rotating counters
+ * (epochs) of the cluster key and of the sender's key generation.
  */
 function spiOf(index: number, low: number, [keyId, generation]: [string, string]): number {
   if (isMarked({ index })) return index * 2 ** SPI_BITS + low;
@@ -79,7 +83,7 @@ function spiOf(index: number, low: number, [keyId, generation]: [string, string]
   return SPI_MIN + (index - MARKED_INDEX_MAX - 1) * 2 ** EPOCH_BITS + turns;
 }
 
-/** Outer IPv4 header. */
+/** The size of the outer IPv4 header. */
 const IPV4_BYTES = 20;
 /** The ESP overhead: SPI and sequence number, explicit IV, and integrity check value. */
 const ESP_BYTES = 8 + 8 + 16;

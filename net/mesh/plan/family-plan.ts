@@ -1,11 +1,12 @@
 /**
- * Plans the routes and filter lists that depend on tasks and services, for one address family. Pure.
+ * Computes the routes and filter entries that depend on tasks and services, for one address family. Does no I/O.
  *
  * Each task or service contributes its own entries to each list. `patchFamily` can therefore update the lists for a few
- * changes and get the same result as a full `planFamily`.
+ * changes and get the same result as a full recomputation with `planFamily`.
  *
- * This fails if several entries claim one address, because the winner depends on all of them. The state counts the
- * claims on each address, and a patch that touches a contested address gives up.
+ * An incremental update is impossible if several tasks or services claim the same address, because the winner depends
+ * on all of them. The state counts the claims on each address, and `patchFamily` returns undefined if a change touches
+ * an address with more than one claim.
  */
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -26,7 +27,7 @@ import {
 } from "./lists.ts";
 import type { Hop } from "./node-plan.ts";
 
-/** A task as planned for one address family. */
+/** A task's networking details, restricted to one address family. */
 export type PlannedTask = {
   /** The task's key in the endpoint table. */
   key: string;
@@ -41,15 +42,15 @@ export type TaskChange = {
   after: PlannedTask | undefined;
 };
 
-/** All planning inputs other than the tasks. */
+/** All inputs for computing one address family's routes and filter entries, except the tasks. */
 export type FamilyContext = {
   selfId: string;
-  /** Preferred source of routes: the node's own mesh address. */
+  /** The preferred source address of routes, which is this node's own address inside the overlay (its mesh address). */
   source: string;
   hopOf: ReadonlyMap<string, Hop>;
   networkById: ReadonlyMap<NetworkId, Network>;
   presentIds: ReadonlySet<NetworkId>;
-  /** The source addresses that each node may use, by node ID. */
+  /** For each node ID, the host addresses from which that node may open connections. */
   sources: ReadonlyMap<string, readonly string[]>;
   /** The bridge name of each network on this node. */
   bridges: ReadonlyMap<NetworkId, string>;
@@ -59,9 +60,9 @@ export type FamilyContext = {
   services: ReadonlyMap<string, ServiceEntry>;
   /** The selected published ports, by service ID. */
   publishedOf: ReadonlyMap<string, PortEntry[]>;
-  /** Skip services that have neither a virtual IP nor a task in this family. */
+  /** True to skip services that have neither a virtual IP nor a task in this address family. */
   isSparse: boolean;
-  /** Virtual IPs are local addresses of the host, as IPVS requires. */
+  /** True if virtual IPs are configured as local addresses of the host, as IPVS requires. */
   hasLocalVirtualIps: boolean;
   isAddress(text: string): boolean;
 };
@@ -80,13 +81,20 @@ type TaskParts = {
   proxies: readonly MeshProxy[];
 };
 
-/** The planned lists of one address family, and the indexes needed to patch them. */
+/**
+ * The desired routes and filter entries of one address family, with the indexes needed to update them incrementally.
+ */
 export type FamilyState = {
   context: FamilyContext;
-  /** The number of tasks, services and nodes that claim each address or chain name. */
+  /**
+   * For each address or chain name, the number of tasks, services and nodes that use it. More than one is a conflict.
+   */
   claims: Map<string, number>;
   tasksOf: Map<string, PlannedTask[]>;
-  /** Routes to remote tasks with uncontested addresses, by task key. */
+  /**
+   * The routes to remote tasks, grouped by task key. Addresses that several owners claim are in `contestedRoutes`
+   * instead.
+   */
   routes: Runs<MeshRoute>;
   contestedRoutes: MeshRoute[];
   /** Routes to virtual IPs, sorted. */
@@ -105,8 +113,9 @@ export type FamilyState = {
 };
 
 /**
- * Plans all lists from scratch. Services must be sorted by ID and `tasks` by key. `hosts` lists the nodes' addresses
- * inside the mesh. Skipped virtual IPs are reported in `conflicts`.
+ * Computes one address family's routes and filter entries from scratch. Services must be sorted by ID, and `tasks` by
+ * key. `hosts` lists the nodes' own addresses inside the overlay. Virtual IPs that are skipped are reported in
+ * `conflicts`.
  */
 export function planFamily(
   context: FamilyContext,
@@ -179,13 +188,14 @@ export function planFamily(
 export type FamilyChanges = {
   services: ReadonlySet<string>;
   tasks: readonly TaskChange[];
-  /** The context with the service changes applied. */
+  /** The inputs for the address family (services, ports, networks), already updated with the service changes. */
   context: FamilyContext;
 };
 
 /**
- * Applies the changes to the lists. Returns undefined if an affected address is contested. Services may change only
- * while the plan has no conflicts. `state` is consumed in either case.
+ * Updates the routes and filter entries incrementally. Returns undefined if a change affects an address that several
+ * owners claim; the caller must then recompute everything. Service changes may be passed only if the previous result
+ * had no conflicts. `state` is modified and must not be reused, even if the result is undefined.
  */
 export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyState | undefined {
   const { tasks, context } = changes;
@@ -220,7 +230,10 @@ export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyS
   return patchServices(patched, state.context, changes);
 }
 
-/** Updates the address claims of changed tasks. Returns false if an address has another claimant, before or after. */
+/**
+ * Updates the count of owners per address for the changed tasks. Returns false if one of their old or new addresses
+ * also has another owner.
+ */
 function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChange[]): boolean {
   for (const { before } of changes) {
     for (const { address } of before?.endpoint.addresses ?? []) {
@@ -237,7 +250,10 @@ function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChang
   return true;
 }
 
-/** Patches the per-service lists. `contextBefore` is needed to find the old entries of changed services. */
+/**
+ * Updates the lists of virtual IPs and published ports incrementally. `contextBefore` holds the services before the
+ * change, which are needed to find their old entries.
+ */
 function patchServices(
   state: FamilyState,
   contextBefore: FamilyContext,
@@ -293,7 +309,10 @@ function moveTasks(
   }
 }
 
-/** Like `moveTaskClaims`, for virtual IPs and their chain names. */
+/**
+ * Updates the count of owners per address and chain name for removed (`gone`) and added (`come`) virtual IPs. Returns
+ * false if any of them also has another owner.
+ */
 function moveServiceClaims(
   claims: Map<string, number>,
   gone: readonly VirtualIp[],
@@ -310,7 +329,10 @@ function moveServiceClaims(
   return true;
 }
 
-/** Updates virtual IPs in a copy of the list. An entry that is not in the list lost a conflict and stays out. */
+/**
+ * Returns a copy of the list with the changed virtual IPs replaced. A changed entry that is missing from the list was
+ * skipped because of a conflict, and is not added.
+ */
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();
   for (const one of changed) {
@@ -377,8 +399,8 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
 }
 
 /**
- * Resolves contested routes: the last by task key wins. Routes for the addresses of nodes, local tasks and virtual IPs
- * are dropped, because they would blackhole that traffic.
+ * Chooses one route for each address that several owners claim: the route of the last task in key order. No route is
+ * kept for an address that belongs to a node, a local task or a virtual IP, because it would divert that traffic.
  */
 function settledRoutes(
   contested: readonly MeshRoute[],
@@ -473,7 +495,7 @@ function serviceParts(
       hasAffinity,
       chain: `vip_${chainNamePart(serviceId)}_${bridge}`,
       targets,
-      // Tasks that are not targets keep their existing connections, like draining tasks.
+      // The service's remaining tasks get no new connections but keep their existing ones.
       unready: without(legsOf(tasks), targets),
     });
   }

@@ -14,7 +14,10 @@ export type FamilySyntax = {
   bits: 32 | 128;
   /** The loopback range. */
   loopback: string;
-  /** Valid source addresses outside a network's subnet: the unspecified address and link-local addresses. */
+  /**
+   * The source addresses that a container may use besides its network's subnet: the unspecified address and link-local
+   * addresses.
+   */
   unsourced: readonly string[];
   /** The protocol number of ICMP. */
   icmp: 1 | 58;

@@ -1,9 +1,9 @@
 /**
- * The IPv6 parts of the plan. Pure.
+ * Computes the IPv6 parts of the desired networking state, without I/O.
  *
- * Table entries are converted to the same shape with IPv6 addresses in place of IPv4, so the same code plans both
- * families. Proxy ARP follows the routes automatically, but IPv6 needs a proxy NDP entry on the bridge for each remote
- * address.
+ * Networks, tasks and services are converted to copies that have their IPv6 addresses in place of the IPv4 addresses,
+ * so that the same code handles both families. One difference remains: proxy ARP follows the routes automatically, but
+ * IPv6 needs a proxy NDP entry on the bridge for each remote address.
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import { parseAddress6, parseCidr6 } from "../../../core/store/cidr6.ts";
@@ -21,7 +21,8 @@ import type { PlannedTask } from "./family-plan.ts";
 import type { Hop } from "./node-plan.ts";
 
 /**
- * Returns the IPv6 form of the networks that have IPv6, sorted by subnet. Invalid or overlapping subnets are skipped.
+ * Returns copies of the IPv6-enabled networks with `subnet` and `gateway` replaced by their IPv6 values, sorted by
+ * subnet. Invalid or overlapping subnets are skipped.
  */
 export function networksInIpv6(
   networks: readonly OverlayNetwork[],
@@ -54,7 +55,10 @@ export function networksInIpv6(
   return chosen;
 }
 
-/** Returns the IPv6 form of a task, or undefined if it has no address on these IPv6 networks. */
+/**
+ * Returns a copy of the task with IPv6 addresses in place of IPv4, or undefined if it has no IPv6 address on any
+ * network in `networkById`.
+ */
 export function taskInIpv6(
   { key, endpoint, published: published4 }: PlannedTask,
   networkById: ReadonlyMap<string, unknown>,
@@ -63,7 +67,8 @@ export function taskInIpv6(
     networkById.has(networkId),
   );
   if (addresses.length === 0) return undefined;
-  // Docker puts the IPv6 default route on the same interface as the IPv4 default route, or sets none.
+  // Published ports must forward to the network that has the container's default route. Docker puts the IPv6 default
+  // route on the same network as the IPv4 default route, or sets none.
   const wayOut = endpoint.addresses.find(({ address }) => address === published4)?.networkId;
   const published = addresses.find(({ networkId }) => networkId === wayOut)?.address;
   return { key, endpoint: { ...endpoint, addresses }, published };
@@ -96,14 +101,17 @@ export function meshDevices(hasEncryption: boolean): string[] {
   return hasEncryption ? [MESH_DEVICE, ENCRYPTED_DEVICE] : [MESH_DEVICE];
 }
 
-/** Returns a peer's IPv6 next hops. The underlay is IPv4, so they are addresses inside the mesh. */
+/**
+ * Returns the IPv6 next hops for routes to a peer. Hosts are connected over IPv4 only, so these are addresses on the
+ * peer's VXLAN devices.
+ */
 export function hopInIpv6({ nodeId, index, meshAddress }: Peer): Hop {
   const address = meshAddress6(meshAddress);
   const encrypted = encryptedGateway6(meshAddress);
   return { nodeId, index, meshAddress: address, clear: address, encrypted };
 }
 
-/** Returns the static neighbour entries for the next hops of `hopInIpv6`. */
+/** Returns the static neighbour entries for a peer's IPv6 next-hop addresses. */
 export function neighboursInIpv6(peer: Peer, hasEncryption: boolean): MeshNeighbour6[] {
   const { clear, encrypted } = hopInIpv6(peer);
   const neighbours = [{ device: MESH_DEVICE, address: clear, mac: meshMac(peer.dataPathAddr) }];
@@ -115,8 +123,9 @@ export function neighboursInIpv6(peer: Peer, hasEncryption: boolean): MeshNeighb
 }
 
 /**
- * Returns the IPv6 sysctls. `advertisedDevices` lists the interfaces configured by router advertisements. They need
- * `accept_ra=2`, or enabling forwarding would cost the host its default route.
+ * Returns the IPv6 sysctls. `advertisedDevices` lists the interfaces that are configured by router advertisements. They
+ * need `accept_ra=2`, because the kernel otherwise ignores advertisements once forwarding is enabled and the host loses
+ * its default route.
  */
 export function planSysctls6(
   devices: readonly string[],
@@ -139,7 +148,7 @@ export function planSysctls6(
   for (const device of devices) of(device, { accept_ra: 0, forwarding: 1 });
   for (const bridge of bridges) {
     of(bridge, { accept_ra: 0, forwarding: 1, proxy_ndp: 1 });
-    // By default the kernel delays each proxied response, as it does for ARP.
+    // Disable the kernel's default delay before it answers a proxied neighbour solicitation.
     sysctls.push({ key: `net.ipv6.neigh.${bridge}.proxy_delay`, value: 0, device: bridge });
   }
   return sysctls;

@@ -1,14 +1,17 @@
 /**
- * Helpers that patch a plan's long lists instead of rebuilding them. A patch returns a new list, because the previous
- * plan still uses the old list. Pure.
+ * Helpers that update the long lists of the desired networking state incrementally instead of rebuilding them. An
+ * update returns a new list, because the previous state still uses the old list.
  *
- * The lists can have tens of thousands of entries. Copying one takes microseconds, while sorting or indexing it takes
- * milliseconds.
+ * The lists can have tens of thousands of entries. Copying a list takes microseconds, while sorting or indexing it
+ * takes milliseconds.
  */
 
-/** A list grouped into runs. Each run holds the entries of one owner, and the runs are sorted by owner. */
+/**
+ * A list whose entries are grouped by owner, such as a task or service. Each group is called a run, and the runs are
+ * sorted by owner.
+ */
 export type Runs<Item> = {
-  /** The sorted owners that have at least one entry. */
+  /** The keys of the owners that have at least one entry, sorted. `runs[i]` holds the entries of `owners[i]`. */
   owners: string[];
   runs: (readonly Item[])[];
   items: Item[];
@@ -18,7 +21,7 @@ export function emptyRuns<Item>(): Runs<Item> {
   return { owners: [], runs: [], items: [] };
 }
 
-/** Appends a run. Call this in sorted order of owners. */
+/** Appends the entries (`run`) of one owner to the list. Owners must be added in sorted order. */
 export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item[]): void {
   if (run.length === 0) return;
   list.owners.push(owner);
@@ -26,7 +29,10 @@ export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item
   for (const item of run) list.items.push(item);
 }
 
-/** Replaces the runs of the given owners. Returns the same list object if nothing differs. */
+/**
+ * Returns the list with the entries of each owner in `changes` replaced. Returns the same list object if nothing
+ * differs.
+ */
 export function patchRuns<Item>(
   list: Runs<Item>,
   changes: ReadonlyMap<string, readonly Item[]>,
@@ -116,8 +122,9 @@ export function sortedIndexOf<Item>(
 }
 
 /**
- * Returns the items that were removed and added. It is fast for a list and its patched successor. Outside the common
- * prefix and suffix, items are compared by identity, so equal copies may appear in both results.
+ * Returns the items that were removed from `before` and the items that were added in `after`. It is fastest if the
+ * lists share most item objects. `isEqual` is used only to skip a common prefix and suffix. The remaining items are
+ * compared by identity, so an item replaced by an equal copy may be reported as both removed and added.
  */
 export function differenceOf<Item>(
   before: readonly Item[],

@@ -1,17 +1,21 @@
 /**
- * Remembers a plan's inputs and finds the services and endpoints that have changed since. Pure.
+ * Remembers the inputs from which the desired networking state was last computed, and finds the services and task
+ * endpoints that have changed since.
  *
- * Entries are compared by identity, since the table replaces entries and never mutates them. Scanning 50,000 entries
- * takes about a millisecond, so the table needs no change log.
+ * Entries are compared by object identity, since the endpoint table replaces entries and never mutates them. Scanning
+ * 50,000 entries takes about a millisecond, so the table needs no change log.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { NetworkId } from "../../../core/ids.ts";
 import type { PlanOptions } from "./plan.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
-/** All inputs of a plan except services and endpoints. */
+/**
+ * All inputs of the desired networking state except services and task endpoints. A change to any of them requires a
+ * full recomputation.
+ */
 export type PlanInputs = Pick<MeshTable, "settings" | "keys"> & {
-  /** Peers and networks. */
+  /** The peer and network objects of the endpoint table, kept for comparison by identity. */
   entries: unknown[];
   presentNetworkIds: ReadonlySet<NetworkId>;
   options: PlanOptions;
@@ -81,7 +85,8 @@ export function changedEntries<Entry>(
     changes.set(key, { key, before: entries[place], after: undefined });
     place += 1;
   };
-  // A Map keeps insertion order, so skipped keys were removed and new keys are at the end.
+  // Walk the map and the snapshot in parallel. A Map keeps insertion order, so snapshot keys that are skipped were
+  // removed, and new keys come at the end.
   map.forEach((after, key) => {
     for (let seen = keys[place]; seen !== undefined && seen !== key; seen = keys[place]) skip(seen);
     const before = place < keys.length ? entries[place] : changes.get(key)?.before;

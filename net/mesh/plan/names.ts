@@ -21,35 +21,49 @@ export const NFT_TABLE = "shoal";
 /** The protocol number of shoal's routes: `ip route show proto 117` lists them. */
 export const ROUTE_PROTOCOL = 117;
 /**
- * The priority of the `ip rule` that makes shoal's marked packets skip other software's rules. VPNs route all outbound
- * traffic through their own tables, and Tailscale's mark equals that of node 8. NetBird's rules start at 100.
+ * The priority of the `ip rule` that lets replies marked by shoal skip the routing rules of other software. VPNs would
+ * otherwise route these packets through their own tables, and Tailscale's fwmark equals shoal's mark for node index 8.
+ * It must be below 100, where NetBird's rules start.
  */
 export const RULE_BYPASS_PRIORITY = 90;
-/** The priority of the `ip rule` that lets unmarked packets skip the per-peer rules. */
+/** The priority of the `ip rule` that lets packets without shoal's fwmark skip the per-peer rules. */
 export const RULE_GATE_PRIORITY = 19_999;
-/** The return rule of the peer with index i has this priority + i. Peers with an index above 4,095 have no rule. */
+/**
+ * The base priority of the `ip rule`s that route replies back through the peer that a client connected to. The peer
+ * with node index i uses this + i. Peers with an index above 4,095 have no rule.
+ */
 export const RULE_PEER_PRIORITY = 20_000;
 /**
- * The return routing table of the peer with index i has this number + i. It is far from commonly used numbers; Amazon's
- * tools number the tables of additional network interfaces from 10,000.
+ * The base number of the routing tables that send replies back through a peer. The peer with node index i uses this +
+ * i. The value is far from commonly used numbers: Amazon's tools, for example, number the tables of additional network
+ * interfaces from 10,000.
  */
 export const RETURN_TABLE = 117_010_000;
 /**
- * The priority of a no-op rule after the last per-peer rule. It is the jump target for packets that skip those rules.
+ * The priority of a no-op `ip rule` that follows the last per-peer rule. Packets that skip the per-peer rules jump to
+ * it.
  */
 export const RULE_CLOSE_PRIORITY = RULE_PEER_PRIORITY + MARKED_INDEX_MAX + 1;
-/** The start of the priority range in which shoal recognizes its own rules. */
+/** The lowest priority of the range in which shoal looks for its own `ip rule`s. */
 export const RULE_FIRST_PRIORITY = 19_990;
 /**
- * The priority of the rules that send marked packets from encrypted networks' bridges on to `RULE_ENCRYPTED_PRIORITY`.
+ * The priority of the `ip rule`s that make marked packets from an encrypted network's bridge jump to the encrypted
+ * per-peer rules at `RULE_ENCRYPTED_PRIORITY`.
  */
 export const RULE_BRANCH_PRIORITY = 20_000;
-/** The encrypted return rule of the peer with index i has this priority + i. */
+/**
+ * The base priority of the `ip rule`s that route replies from encrypted networks back through a peer. The peer with
+ * node index i uses this + i.
+ */
 export const RULE_ENCRYPTED_PRIORITY = 25_000;
-/** Like `RULE_CLOSE_PRIORITY`, for the encrypted return rules. */
+/**
+ * The priority of a no-op `ip rule` that follows the last per-peer rule for encrypted networks. Packets that skip those
+ * rules jump to it.
+ */
 export const RULE_ENCRYPTED_CLOSE_PRIORITY = RULE_ENCRYPTED_PRIORITY + MARKED_INDEX_MAX + 1;
 /**
- * The routing table for peers' mesh addresses over the encrypted device. Peer i's encrypted return table is this + i.
+ * The routing table that sends traffic from encrypted networks to other nodes' overlay addresses over the encrypted
+ * device. Replies to clients of the peer with node index i use table number this + i.
  */
 export const ENCRYPTED_TABLE = 117_020_000;
 
@@ -61,12 +75,15 @@ export const XFRM_REQID = 7_563_373;
 export const XFRM_PRIORITY = 1_170;
 export const XFRM_BLOCK_PRIORITY = 1_171;
 
-/** Bits 16-27: index of the ingress node, in the conntrack mark and the packet mark. */
+/**
+ * Bits 16-27 of the conntrack mark and the packet mark. They hold the index of the ingress node, the node that an
+ * external client connected to.
+ */
 export const MARK_NODE_MASK = 0x0fff_0000;
 export const MARK_NODE_SHIFT = 16;
 /**
- * Bit 31 of the packet mark: bits 16-27 were set by shoal. Without it they may be another program's mark, which must
- * not be read as a node index or cleared.
+ * Bit 31 of the packet mark, set when shoal has stored a node index in bits 16-27. If it is clear, bits 16-27 may
+ * belong to another program and must not be read or cleared.
  */
 export const MARK_RETURN = 0x8000_0000;
 /** Bit 28 of the packet mark: shoal's forward chain permitted this packet. */
@@ -106,8 +123,9 @@ export function encryptedPort(dataPathPort: number): number {
 }
 
 /**
- * Base addresses from which per-node addresses are derived, used only on shoal's own devices. Indexes up to 4,095 use a
- * link-local block. Higher indexes do not fit there and use the reserved range 240.0.0.0/4.
+ * The base addresses to which a node's index is added to get an address for use on shoal's own devices. `marked` is a
+ * link-local block for indexes up to 4,095. `beyond` is in the reserved range 240.0.0.0/4, for higher indexes that do
+ * not fit in that block.
  */
 type IndexBlocks = { marked: number; beyond: number };
 const PROBE_BLOCKS: IndexBlocks = { marked: 0xa9fe_1000, beyond: 0xf054_0000 };
@@ -123,8 +141,8 @@ export function encryptedProbeAddress(index: number): string {
 }
 
 /**
- * The NAT tunnel's tun device (net/nat-tunnel). Its name must not start with `sh`: it carries outer VXLAN packets for
- * this host, which the rules for overlay interfaces must not match.
+ * The name of the NAT tunnel's tun device (net/nat-tunnel). It must not start with `sh`, because the firewall rules
+ * treat `sh*` devices as overlay interfaces, while this device carries the host's outer VXLAN packets.
  */
 export const NAT_TUNNEL_DEVICE = "viashoal";
 /** The subnets of the placeholder addresses that stand in for peers reached through the NAT tunnel. */
@@ -147,7 +165,10 @@ export function isNatTunnelAddress(address: string): boolean {
   return natTunnelIndex(parseIpv4(address) ?? 0) !== undefined;
 }
 
-/** Returns the UDP port on which the NAT tunnel listens. It skips port + 2 (4791), which RDMA uses. */
+/**
+ * Returns the UDP port on which the NAT tunnel listens. It is the data path port + 3, because + 2 would by default be
+ * 4791, which RDMA uses.
+ */
 export function natTunnelPort(dataPathPort: number): number {
   return dataPathPort + 3;
 }
@@ -172,12 +193,12 @@ function macOf(prefix: string, dataPathAddr: string): string {
 }
 
 /**
- * The prefix of the nodes' IPv6 mesh addresses. It lies in MESH_POOL6 (core/allocator/address6.ts), which no network
- * uses.
+ * The prefix of the nodes' own IPv6 addresses inside the overlay (mesh addresses). It lies in MESH_POOL6
+ * (core/allocator/address6.ts), a range that is never assigned to a network.
  */
 const MESH_PREFIX6 = 0xfd73_686f_616cn << 80n;
 
-/** Derives a node's IPv6 mesh address from its IPv4 mesh address. */
+/** Derives a node's IPv6 address inside the overlay from its IPv4 address inside the overlay (its mesh address). */
 export function meshAddress6(meshAddress: string): string {
   const value = parseIpv4(meshAddress);
   assert(value !== undefined, `The mesh address "${meshAddress}" must be IPv4`);
@@ -188,8 +209,9 @@ export function meshAddress6(meshAddress: string): string {
 const ENCRYPTED_PREFIX6 = 0xfe80_0000_0000_0000_0000_736fn << 32n;
 
 /**
- * Returns a node's IPv6 next hop on the encrypted device. It is link-local because the kernel rejects the mesh address
- * as a next hop there, since that address is routed over the other device.
+ * Returns the IPv6 next hop for reaching a node over the encrypted VXLAN device. It is a link-local address, because
+ * the node's regular overlay address is routed over the unencrypted device, and the kernel would reject it as a next
+ * hop on another device.
  */
 export function encryptedGateway6(meshAddress: string): string {
   const value = parseIpv4(meshAddress);
@@ -198,12 +220,13 @@ export function encryptedGateway6(meshAddress: string): string {
 }
 
 /**
- * A link-local address added to every IPv6 bridge. The kernel's own link-local address is unusable for two seconds
- * during duplicate address detection, and the bridge could not discover containers in that time.
+ * A link-local address added to every IPv6 bridge. The address that the kernel assigns is unusable for two seconds
+ * during duplicate address detection, and without one the bridge could not resolve containers' MAC addresses in that
+ * time.
  */
 export const BRIDGE_LINK_LOCAL = "fe80::7368:6f61:6c";
 
-/** Reports whether the address is in the range of `meshAddress6`. */
+/** Returns true if the address is in the IPv6 range reserved for the nodes' own overlay addresses. */
 export function isMeshAddress6(address: string): boolean {
   const value = parseAddress6(address);
   return value !== undefined && value >> 32n === MESH_PREFIX6 >> 32n;
@@ -213,7 +236,10 @@ export function nodeMark(index: number): number {
   return (index << MARK_NODE_SHIFT) >>> 0;
 }
 
-/** Returns the packet mark that routes a reply back through the ingress node with this index. */
+/**
+ * Returns the packet mark that routes a reply back through the node with this index, which the external client
+ * connected to.
+ */
 export function returnMark(index: number): number {
   return (MARK_RETURN | nodeMark(index)) >>> 0;
 }
@@ -225,8 +251,8 @@ export function chainNamePart(id: string): string {
 }
 
 /**
- * Derives a virtual IP's IPVS firewall mark from its low 28 bits, so marks need no allocation. Private addresses differ
- * within those bits.
+ * Derives a virtual IP's IPVS firewall mark from the low 28 bits of the address, so that marks need not be allocated.
+ * Those bits are enough to tell private IPv4 addresses apart.
  */
 export function ipvsAddressMark(address: string): number {
   return (IPVS_MARK | ((parseIpv4(address) ?? 0) & 0x0fff_ffff)) >>> 0;
@@ -244,11 +270,15 @@ export function ipvsPortMark(port: {
 }
 
 /**
- * The port that nodes use among themselves while no manager is reachable. TCP carries health checks, on mesh addresses
- * only (agent/node/offline/peer-health.ts). UDP carries LAN peer discovery, on all addresses (peer-discovery.ts).
+ * The port that nodes use to talk to each other while no manager is reachable. TCP carries health checks, only on the
+ * nodes' overlay addresses (agent/node/offline/peer-health.ts). UDP carries LAN peer discovery, on all addresses
+ * (peer-discovery.ts).
  */
 export const NEIGHBOUR_PORT = 2_378;
-/** The TCP port, on mesh addresses only, on which the hosts of a site share image layers (agent/images/DESIGN.md). */
+/**
+ * The TCP port on which nodes with the same `shoal.site` label share image layers. It is served only on the nodes'
+ * overlay addresses (agent/images/DESIGN.md).
+ */
 export const LAYER_PORT = 2_374;
 /**
  * The port of the node's DNS server. Queries to port 53 of a gateway are redirected here, which leaves port 53 of the

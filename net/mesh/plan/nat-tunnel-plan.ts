@@ -1,12 +1,14 @@
 /**
- * Decides how each peer is reached when nodes are behind NAT. Pure.
+ * Decides how this node reaches each peer when nodes are behind NAT.
  *
- * - Neither or both behind NAT: directly, at the peer's own address.
- * - Exactly one behind NAT: through the NAT tunnel (net/nat-tunnel), using a placeholder address for the peer.
- * - Both behind NAT with different `shoal.site` labels: through the NAT tunnel, relayed by a node that both can reach.
+ * - Neither node is behind NAT, or both are: directly, at the peer's own address.
+ * - Exactly one is behind NAT: through the NAT tunnel (net/nat-tunnel), using a placeholder address for the peer.
+ * - Both are behind NAT and have different `shoal.site` labels: through the NAT tunnel, relayed by a node that both can
+ *   reach.
  *
- * Only the user knows whether two hosts behind NAT share a site: public addresses change, and two sites may have the
- * same. If unlabelled peers have the same private address, the peer with this node's public address is preferred.
+ * The label is needed because public addresses do not show whether two hosts share a LAN: they change, and two LANs may
+ * have the same public address. If two unlabelled peers have the same private address, the peer that shares this node's
+ * public address is preferred.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
@@ -22,13 +24,19 @@ export type NatTunnelPlan = {
   dataPathPort: number;
   /** The MTU for the outer VXLAN packets. */
   mtu: number;
-  /** This node is not behind NAT, so it listens for peers that are. */
+  /** True if this node is not behind NAT, and therefore listens for tunnel connections from peers that are. */
   isHeard: boolean;
-  /** A peer's `address` is set if it listens, and absent if it is behind NAT. */
+  /**
+   * The peers reached through the tunnel. A peer's `address` is set if it listens for tunnel connections, and absent if
+   * it is behind NAT.
+   */
   peers: NatTunnelPlanPeer[];
 };
 
-/** `isFar` means that both nodes are behind NAT and need a relay. */
+/**
+ * A peer that is reached through the NAT tunnel. `isFar` is true if both this node and the peer are behind NAT, so that
+ * a third node must relay their packets.
+ */
 export type NatTunnelPlanPeer = {
   nodeId: NodeId;
   index: number;
@@ -40,13 +48,15 @@ export type NatTunnelPlanPeer = {
 export type NodeLocation = Pick<Peer, "behind" | "site">;
 
 /**
- * Returns the peer with the address that reaches it from this node. A directly reachable peer is returned unchanged.
+ * Returns the peer with `dataPathAddr` set to the address at which this node reaches it: a placeholder address if
+ * traffic goes through the NAT tunnel, and otherwise the peer's own address.
  */
 export function withReachableAddress(self: Peer, peer: Peer): Peer {
   if (usesNatTunnel(self, peer)) {
     return { ...peer, dataPathAddr: natTunnelAddress(peer.index) };
   }
-  // Reject a peer that claims a placeholder address, since it would impersonate the node that the address stands for.
+  // Invalidate the address of a peer that claims one of the NAT tunnel's placeholder addresses. It could otherwise
+  // impersonate the node that the placeholder stands for.
   return isNatTunnelAddress(peer.dataPathAddr) ? { ...peer, dataPathAddr: "" } : peer;
 }
 
@@ -55,8 +65,8 @@ export function usesNatTunnel(self: NodeLocation, peer: NodeLocation): boolean {
 }
 
 /**
- * Reports whether exactly one of the nodes is behind NAT. Returns false if that is unknown for either, as for a node
- * with an older version or one that has not yet connected to a new leader.
+ * Returns true if exactly one of the two nodes is behind NAT. Returns false if either node's NAT status is unknown,
+ * which happens if it runs an older version or has not yet connected to a new leader.
  */
 export function isNatBetween(
   { behind: self }: NodeLocation,
@@ -65,20 +75,26 @@ export function isNatBetween(
   return self !== undefined && peer !== undefined && (self === "") !== (peer === "");
 }
 
-/** Reports whether both nodes are behind NAT and have different site labels. */
+/**
+ * Returns true if both nodes are behind NAT and have different `shoal.site` labels, which means that they are on
+ * different LANs.
+ */
 function areSitesApart(self: NodeLocation, peer: NodeLocation): boolean {
   const isNamed = self.site !== undefined && peer.site !== undefined;
   return isNamed && self.site !== peer.site && Boolean(self.behind && peer.behind);
 }
 
-/** Reports whether both nodes are behind NAT with different public addresses, which suggests different sites. */
+/**
+ * Returns true if both nodes are behind NAT and have different public addresses, which suggests that they are on
+ * different LANs.
+ */
 export function hasOtherPublicAddress(self: Peer, peer: Peer): boolean {
   return Boolean(self.behind && peer.behind) && self.behind !== peer.behind;
 }
 
 /**
- * Returns the NAT tunnel's plan, or undefined if no peer needs the tunnel. `peers` must come from
- * `withReachableAddress`.
+ * Returns the NAT tunnel's configuration for this node, or undefined if no peer needs the tunnel. `peers` must have
+ * been passed through `withReachableAddress`.
  */
 export function planNatTunnel(
   table: MeshTable,

@@ -1,6 +1,6 @@
 /**
- * Plans the parts that depend on nodes rather than tasks: policy routing rules, routes between nodes, and sysctls.
- * Pure.
+ * Computes the parts of the desired networking state that depend on nodes rather than tasks: policy routing rules,
+ * routes between nodes, and sysctls.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
@@ -38,21 +38,25 @@ export type Hop = {
 };
 
 /**
- * Returns the routes to the peers' mesh addresses, and the return routes for clients that came in through each peer.
+ * Returns two routes per peer: one to the peer's own overlay (mesh) address, and one that sends replies back to
+ * external clients that connected through that peer.
  */
 export function peerRoutes(hops: readonly Hop[], source: string): MeshRoute[] {
   return hops.flatMap((hop) => {
     const { clear: via, meshAddress } = hop;
     const way = { destination: hostBlock(meshAddress), table: "main", source };
     return [
-      // If the mesh address is itself the next hop, as in IPv6, the route is on-link.
+      // If the destination is also the next hop, as it is in IPv6, the route needs no `via`.
       via === meshAddress ? way : { ...way, via },
       ...returnRoute(hop, RETURN_TABLE, { via }),
     ];
   });
 }
 
-/** Returns a peer's return route. Peers with an index above 4,095 masquerade their clients and need none. */
+/**
+ * Returns the route that sends replies to external clients back through this peer. Peers with an index above 4,095 need
+ * no such route, because they masquerade their clients.
+ */
 function returnRoute(
   hop: Hop,
   firstTable: number,
@@ -63,7 +67,8 @@ function returnRoute(
 }
 
 /**
- * The rule that skips other software's rules. It does not match marks with extra bits, which belong to other software.
+ * The `ip rule` that lets replies marked by shoal skip the routing rules of other software, such as VPNs. A packet
+ * whose fwmark has any additional bits does not match, because that mark belongs to other software.
  */
 export const bypassRule = {
   priority: RULE_BYPASS_PRIORITY,
@@ -72,7 +77,10 @@ export const bypassRule = {
   goto: RULE_GATE_PRIORITY,
 };
 
-/** Returns the policy routing rules that send replies back through the ingress node, selected by packet mark. */
+/**
+ * Returns the policy routing rules that send replies back through the node that the external client connected to. The
+ * packet mark holds that node's index.
+ */
 export function planRules(peers: Peer[]): MeshRule[] {
   const mask = RETURN_MASK;
   const rules: MeshRule[] = [
@@ -92,12 +100,18 @@ export function planRules(peers: Peer[]): MeshRule[] {
   return rules;
 }
 
-/** Returns a jump target that never matches, since no node has index 0. */
+/**
+ * Returns a no-op `ip rule` that serves only as the target of `goto` rules. It never matches, because it selects node
+ * index 0, which no node has.
+ */
 function jumpTargetRule(priority: number): MeshRule {
   return { priority, mark: returnMark(0), mask: RETURN_MASK, table: RETURN_TABLE };
 }
 
-/** Returns the routes for traffic from encrypted networks: to peers' mesh addresses, and back to external clients. */
+/**
+ * Returns the routes that send traffic from encrypted networks over the encrypted device: to the peers' own overlay
+ * addresses, and back to external clients that connected through a peer.
+ */
 export function encryptedReturns(hops: readonly Hop[], source: string): MeshRoute[] {
   const device = ENCRYPTED_DEVICE;
   return hops.flatMap((hop) => {
@@ -110,8 +124,8 @@ export function encryptedReturns(hops: readonly Hop[], source: string): MeshRout
 }
 
 /**
- * Returns the routes to the peers' encrypted probe addresses. IPv4 is enough, since both families share the ESP
- * underlay.
+ * Returns the routes to the addresses that `shoal net doctor` probes to test encrypted traffic to each peer. IPv4
+ * probes are enough, since IPv4 and IPv6 use the same IPsec tunnel.
  */
 export function probeRoutes(peers: readonly Peer[], self: Peer): MeshRoute[] {
   const source = encryptedProbeAddress(self.index);
@@ -129,7 +143,7 @@ export function planEncryptedRules(peers: Peer[], present: Network[]): MeshRule[
   const mask = RETURN_MASK;
   const table = ENCRYPTED_TABLE;
   const rules: MeshRule[] = [
-    // The jump target of the per-bridge rules below. The per-peer rules follow it.
+    // The per-bridge rules below jump to this rule. It lets unmarked packets skip the per-peer rules that follow.
     {
       priority: RULE_ENCRYPTED_PRIORITY,
       mark: 0,
@@ -159,7 +173,8 @@ export function planEncryptedRules(peers: Peer[], present: Network[]): MeshRule[
 /** Returns the sysctls of a VXLAN device. */
 export function deviceSysctls(device: string): MeshSysctl[] {
   return [
-    // Use loose reverse-path filtering, because external clients' packets arrive on a device that strict mode rejects.
+    // Use loose reverse-path filtering. Strict mode would drop packets of external clients that arrive through the
+    // VXLAN device, because the route back to them uses another device.
     { key: `net.ipv4.conf.${device}.rp_filter`, value: 2, device },
     { key: `net.ipv4.conf.${device}.route_localnet`, value: 1, device },
     { key: `net.ipv4.conf.${device}.send_redirects`, value: 0, device },
@@ -171,7 +186,8 @@ export function deviceSysctls(device: string): MeshSysctl[] {
 export function planSysctls(present: Network[], options: PlanOptions): MeshSysctl[] {
   const sysctls: MeshSysctl[] = [
     ...deviceSysctls(MESH_DEVICE),
-    // The default of 60 s resets half-closed connections (moby issue 29655).
+    // With the default timeout of 60 s, conntrack forgets idle half-closed TCP connections, which are then reset
+    // (moby/moby#29655).
     {
       key: "net.netfilter.nf_conntrack_tcp_timeout_close_wait",
       value: 3_600,

@@ -1,7 +1,8 @@
 /**
- * Derives a new plan from the previous plan when only services and tasks have changed. Pure.
+ * Updates the desired networking state (the plan) incrementally when only services and tasks have changed.
  *
- * The result must equal a full plan (`plan.ts`). If a change cannot be patched, the caller plans from scratch.
+ * The result must equal a full recomputation (`plan.ts`). If a change cannot be applied incrementally, the caller
+ * recomputes the plan from scratch.
  */
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -24,7 +25,7 @@ import {
 } from "./memory.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
-/** A plan with the state needed to patch it. */
+/** The desired networking state (`plan`), with the bookkeeping needed to update it incrementally. */
 export type PlanState = {
   inputs: PlanInputs;
   services: EntrySnapshot<ServiceEntry>;
@@ -34,7 +35,10 @@ export type PlanState = {
   fixed: FixedPlan;
   ipv4: FamilyState;
   ipv6?: FamilyState;
-  /** Converts an endpoint to its form in each address family. Returns undefined if it is not planned in that family. */
+  /**
+   * Convert a task's endpoint to its IPv4 form, and that form to IPv6. Each returns undefined if the task is not
+   * configured in that address family.
+   */
   inIpv4(key: string, endpoint: EndpointEntry): PlannedTask | undefined;
   inIpv6(task: PlannedTask): PlannedTask | undefined;
   /** The number of local task addresses on each network. */
@@ -44,7 +48,7 @@ export type PlanState = {
 
 type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps" | "ports";
 type FixedFilter = Omit<FilterPlan, ListName>;
-/** The part of a plan that does not depend on which tasks and services there are. */
+/** The part of the desired networking state that does not depend on tasks or services. */
 export type FixedPlan = Omit<
   MeshPlan,
   "routes" | "filter" | "filter6" | "ipv6" | "legs" | "ready"
@@ -55,12 +59,16 @@ export type FixedPlan = Omit<
   six?: { filter: FixedFilter; routing: Omit<Ipv6Plan, "proxies"> };
 };
 
-/** Above this many changes, planning from scratch is cheaper than patching. */
+/**
+ * Above this many changed tasks and services, recomputing the desired state from scratch is cheaper than updating it
+ * incrementally.
+ */
 const CHANGES_MAX = 1_000;
 
 /**
- * Patches the plan with the changed services and endpoints. Returns undefined if a full plan is needed. `last` is
- * consumed in either case.
+ * Updates the previous desired state (`last`) with the services and task endpoints that have changed in `table`.
+ * Returns undefined if it must be recomputed from scratch. `last` is modified and must not be reused, even if the
+ * result is undefined.
  */
 export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefined {
   const services = changedEntries(last.services, table.services);
@@ -75,7 +83,8 @@ export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefi
   }));
   const ids = new Set(services.flatMap(({ before, after }) => idsOf(before, after)));
   const keys = new Set(endpoints.map(({ key }) => key));
-  // A task's entries depend on its service's ports, so replan all tasks of changed services.
+  // A task's routes and filter entries depend on its service's ports, so recompute them for all tasks of a changed
+  // service.
   for (const task of [...ids].flatMap((id) => last.ipv4.tasksOf.get(id) ?? [])) {
     if (!keys.has(task.key)) tasks.push({ key: task.key, before: task, after: task });
   }
@@ -110,8 +119,8 @@ function idsOf(...services: (ServiceEntry | undefined)[]): string[] {
 }
 
 /**
- * Returns the context with the service changes applied. Returns undefined if there are conflicts before or after,
- * because resolving them requires all services.
+ * Returns the IPv4 services and published ports with the service changes applied. Returns undefined if any entries
+ * conflict before or after the change, because resolving conflicts requires a full recomputation.
  */
 function contextAfter(
   last: PlanState,
@@ -140,7 +149,10 @@ function contextAfter(
   return conflicts.length > 0 ? undefined : { ...context, services, publishedOf };
 }
 
-/** Copies the services and ports of an IPv4 context into the IPv6 context. */
+/**
+ * Returns `context6` with its services and published ports updated from the IPv4 values, converting virtual IPs to
+ * IPv6.
+ */
 function contextInIpv6(
   context6: FamilyContext,
   { services, publishedOf }: Pick<FamilyContext, "services" | "publishedOf">,
@@ -149,8 +161,8 @@ function contextInIpv6(
 }
 
 /**
- * Updates the local address counts. Returns false if that adds a network to this node or removes one, which needs a
- * full plan.
+ * Updates the number of local task addresses on each network. Returns false if that adds a network to this node or
+ * removes one, in which case the desired state must be recomputed from scratch.
  */
 function updateLocalAddressCounts(last: PlanState, changes: readonly TaskChange[]): boolean {
   const { localAddressCounts: legsHere } = last;
@@ -173,7 +185,10 @@ function updateLocalAddressCounts(last: PlanState, changes: readonly TaskChange[
   );
 }
 
-/** Combines the fixed part and the per-family lists into a complete plan. */
+/**
+ * Builds the complete desired networking state from the task-independent part (`fixed`) and the routes and filter
+ * entries of each address family.
+ */
 export function withLists(
   fixed: FixedPlan,
   ipv4: FamilyState,

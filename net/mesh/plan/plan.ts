@@ -1,15 +1,15 @@
 /**
- * Computes the desired kernel state of this node from the endpoint table. Pure: the plan depends neither on the order
- * of items nor on earlier plans.
+ * Computes the plan, which is the desired kernel networking state of this node, from the endpoint table. The result
+ * depends neither on the order of the table's items nor on earlier plans.
  *
  * Each overlay network is a Docker bridge with the same subnet and gateway on every node. Traffic between nodes is
  * routed over one VXLAN device, and virtual IPs and published ports use DNAT in the host's namespace (see DESIGN.md).
- * The backends turn the plan into rules.
+ * The nftables, iptables and IPVS backends turn the plan into rules.
  *
- * Conflicting entries, such as two services with one port, must not fail the whole kernel transaction. One of them is
- * skipped and reported in `conflicts`.
+ * Conflicting entries, such as two services with the same published port, must not fail the whole kernel transaction.
+ * One of them is skipped and reported in `conflicts`.
  *
- * Tasks and services are planned in `family-plan.ts`, nodes in `node-plan.ts`, and incremental updates in `patch.ts`.
+ * `family-plan.ts` handles tasks and services, `node-plan.ts` nodes, and `patch.ts` incremental updates.
  */
 import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -70,9 +70,12 @@ import type { MeshTable } from "../../endpoints/table.ts";
 export type PlanOptions = {
   /** MTU of the device that carries the node's data path address. */
   underlayMtu: number;
-  /** `increment` selects round robin, which gives tests a predictable order. */
+  /** How a task is chosen for each connection. `increment` means round robin, which gives tests a predictable order. */
   balance: "random" | "increment";
-  /** False if bridged packets bypass conntrack. A task then does not see the address of a client on the same node. */
+  /**
+   * True if bridged packets pass through conntrack. If false, connections from a client on the same node are
+   * masqueraded, so the task does not see the client's address.
+   */
   hasBrNetfilter: boolean;
   /** Makes virtual IPs local addresses, as IPVS requires. Otherwise they get a link-scope route. @default false */
   hasLocalVirtualIps?: boolean;
@@ -90,17 +93,20 @@ export type PlanOptions = {
 
 export type MeshLink = { mac: string; mtu: number; vni: number; local: string; port: number };
 export type MeshRoute = {
-  /** `a.b.c.d/32` (in IPv6 `…/128`) or `default`. */
+  /** The route's destination: a single address (`a.b.c.d/32`, or `…/128` in IPv6) or `default`. */
   destination: string;
-  /** `main` or a number. */
+  /** The routing table: `main` or a table number. */
   table: string;
-  /** The next hop: the remote node's underlay address, or its mesh address in IPv6. Absent for virtual IPs. */
+  /**
+   * The next hop. In IPv4 it is the remote node's host address, and in IPv6 its address inside the overlay. Absent for
+   * routes to virtual IPs.
+   */
   via?: string;
-  /** Preferred source, the node's own mesh address. */
+  /** The preferred source address, which is this node's own address inside the overlay (its mesh address). */
   source?: string;
-  /** The destination is this host. */
+  /** True for a `local` route, whose destination is an address of this host. */
   isLocal?: boolean;
-  /** @default MESH_DEVICE */
+  /** The outgoing device. @default MESH_DEVICE, the unencrypted VXLAN device */
   device?: string;
 };
 export type MeshRule =
@@ -111,9 +117,9 @@ export type MeshRule =
 export type MeshSysctl = {
   key: string;
   value: number;
-  /** The sysctl applies only while this device exists. */
+  /** The network device that the sysctl belongs to. The sysctl is set only while this device exists. */
   device?: string;
-  /** A higher current value is left unchanged. */
+  /** True if `value` is a minimum, so that a higher current value is left unchanged. */
   isMinimum?: boolean;
   /** Set the sysctl only if its current value equals this. */
   from?: number;
@@ -134,17 +140,18 @@ export type Ipv6Plan = {
 export type FilterNetwork = {
   bridge: string;
   subnet: string;
-  /** Containers on this network can reach each other. False for the ingress network. */
+  /** True if containers on this network may reach each other. False for the ingress network. */
   isOpen: boolean;
-  /** The network's traffic must never use the plaintext VXLAN device. */
+  /** True for an encrypted network, whose traffic must never use the plaintext VXLAN device. */
   isEncrypted?: true;
   /** Set for an `--internal` network: its containers reach the host only at this address, for DNS and ping. */
   internal?: { gateway: string };
 };
 export type Family = "ipv4" | "ipv6";
 /**
- * The input from which a backend (nftables, iptables or IPVS) renders its rules. There is one per address family. All
- * addresses are of that family, except the underlay addresses in `peers`.
+ * The desired packet filtering and load-balancing state, from which a backend (nftables, iptables or IPVS) renders its
+ * rules. There is one per address family. All addresses are of that family, except the host addresses in `peers`, which
+ * are always IPv4.
  */
 export type FilterPlan = {
   family: Family;
@@ -156,8 +163,8 @@ export type FilterPlan = {
   balance: "random" | "increment";
   hasBrNetfilter: boolean;
   /**
-   * This node's index is above 4,095, so it has no return mark (`isMarked`). It masquerades published-port connections
-   * to remote tasks, because their replies could not be routed back otherwise.
+   * True if this node's index is above 4,095 and does not fit in the packet mark with which peers route replies back.
+   * The node must then masquerade published-port connections to remote tasks.
    */
   isBeyondMarks?: true;
   /** The other nodes. `address` is the underlay address, and `mac` is the source MAC of their VXLAN frames. */
@@ -168,7 +175,7 @@ export type FilterPlan = {
     encryptedMac?: string;
     index: number;
   }[];
-  /** The mesh addresses of all nodes, including this node. */
+  /** The addresses of all nodes inside the overlay, including this node's. */
   meshAddresses: string[];
   /** Networks that are (or are about to be) on this node. */
   networks: FilterNetwork[];
@@ -177,7 +184,10 @@ export type FilterPlan = {
   gateways: string[];
   /** The addresses of local tasks. A task may be balanced to itself, which needs hairpin NAT. */
   localAddresses: string[];
-  /** Pairs of a node address and a published task on that node. Connections between them are masqueraded. */
+  /**
+   * Pairs of a node's host address and a task with published ports on the same node. Such connections are masqueraded,
+   * because that node would drop a forwarded packet that has its own address as the source.
+   */
   selfLoops: { node: string; task: string }[];
   /** The target ports of local tasks that are behind published ports. */
   publishedTasks: { address: string; protocol: string; port: number }[];
@@ -185,7 +195,10 @@ export type FilterPlan = {
     serviceId: string;
     bridge: string;
     address: string;
-    /** Connections from one client address go to the same task while the targets are unchanged. */
+    /**
+     * True if connections from one client address go to the same task, for as long as the set of target tasks is
+     * unchanged.
+     */
     hasAffinity: boolean;
     chain: string;
     targets: string[];
@@ -197,9 +210,12 @@ export type FilterPlan = {
     protocol: "tcp" | "udp" | "sctp";
     publishedPort: number;
     targetPort: number;
-    /** Connections from one client address go to the same task while the targets are unchanged. */
+    /**
+     * True if connections from one client address go to the same task, for as long as the set of target tasks is
+     * unchanged.
+     */
     hasAffinity: boolean;
-    /** Tasks see this node's address and not the client's. */
+    /** True if connections are masqueraded, so that tasks see this node's address instead of the client's. */
     isSnat: boolean;
     targets: string[];
     unready: string[];
@@ -207,8 +223,8 @@ export type FilterPlan = {
 };
 
 /**
- * Returns the source MAC addresses of each peer's VXLAN devices with its index. Peers with an index above 4,095 have no
- * mark and are skipped.
+ * Returns the MAC address of each peer's VXLAN devices together with the peer's node index. Peers with an index above
+ * 4,095 are skipped, because their index does not fit in the packet mark.
  */
 export function markedMacs(peers: FilterPlan["peers"]): { mac: string; index: number }[] {
   return peers.filter(isMarked).flatMap(({ index, mac, encryptedMac }) => {
@@ -226,22 +242,30 @@ export type MeshPlan = {
   rules: MeshRule[];
   sysctls: MeshSysctl[];
   filter: FilterPlan;
-  /** Set, together with `ipv6`, if the cluster has an IPv6 network. */
+  /**
+   * The desired IPv6 filtering and load-balancing state. Set, together with `ipv6`, if the cluster has an IPv6 network.
+   */
   filter6?: FilterPlan;
-  /** Set if the cluster has an encrypted network and this node can encrypt. */
+  /** The desired IPsec state. Set if the cluster has an encrypted network and this node can encrypt. */
   encryption?: EncryptionPlan;
   ipv6?: Ipv6Plan;
-  /** Set if any peer is reached through the NAT tunnel. */
+  /** The NAT tunnel's configuration. Set if any peer is reached through the tunnel. */
   passage?: NatTunnelPlan;
-  /** Each task attachment as `address@nodeId@taskId`. When one disappears, its conntrack entries must be deleted. */
+  /**
+   * Every task address in the cluster, as `address@nodeId@taskId`. When an entry disappears, the conntrack entries for
+   * that address must be deleted.
+   */
   legs: string[];
   /** The addresses of this node's ready tasks. */
   ready: string[];
-  /** Descriptions of the entries that were skipped. */
+  /**
+   * Descriptions of the peers, networks and services that were skipped because they are invalid or conflict with
+   * others.
+   */
   conflicts: string[];
 };
 
-/** Holds the last plan so that the next can be patched from it. */
+/** Holds the last computed desired state, so that the next one can be derived from it incrementally. */
 export type PlanMemory = { last?: PlanState };
 
 export function createPlanMemory(): PlanMemory {
@@ -249,11 +273,12 @@ export function createPlanMemory(): PlanMemory {
 }
 
 /**
- * Plans the kernel state of the node in `table.settings`. Returns undefined if the table lacks that node's peer entry.
- * `presentNetworkIds` lists the overlay networks in the local Docker Engine.
+ * Computes the desired kernel networking state of this node, which `table.settings` identifies. Returns undefined if
+ * the table's peers do not include this node. `presentNetworkIds` lists the overlay networks in the local Docker
+ * Engine.
  *
- * `memory` makes planning incremental and never changes the result. It compares table entries by identity, so they must
- * be replaced rather than mutated.
+ * `memory` holds the previous result to allow an incremental update, which yields the same state. It compares table
+ * entries by object identity, so entries must be replaced rather than mutated.
  */
 export function planMesh(
   table: MeshTable,
@@ -262,7 +287,7 @@ export function planMesh(
   memory: PlanMemory = createPlanMemory(),
 ): MeshPlan | undefined {
   const { last } = memory;
-  // Patching consumes the previous state.
+  // `patchPlan` modifies the previous state, so it must not stay in `memory`.
   delete memory.last;
   const next =
     (last && isSameInputs(last.inputs, table, presentNetworkIds, options)
@@ -272,7 +297,7 @@ export function planMesh(
   return next?.plan;
 }
 
-/** The selected table entries, shared by IPv4 and IPv6 planning. */
+/** The valid, conflict-free entries of the endpoint table, from which both the IPv4 and the IPv6 state are computed. */
 type Choices = {
   self: Peer;
   peers: Peer[];
@@ -365,7 +390,8 @@ function planAll(
       isAddress: isIpv4,
     },
     tasks,
-    // Reserve the peers' encrypted probe addresses as well as the mesh addresses.
+    // The addresses that belong to nodes, which no task may claim: their overlay addresses, and the addresses on the
+    // encrypted device that `shoal net doctor` probes.
     [
       ...meshAddresses,
       ...(encryption ? peers.map(({ index }) => encryptedProbeAddress(index)) : []),
@@ -467,7 +493,10 @@ function commonFilter(
   };
 }
 
-/** Plans the VXLAN device with its address and a neighbour and forwarding entry for each peer. */
+/**
+ * Returns the desired state of the VXLAN device: its address, and a neighbour entry and a forwarding entry for each
+ * peer.
+ */
 function meshDevice(
   self: Peer,
   peers: readonly Peer[],
@@ -494,7 +523,10 @@ function meshDevice(
   };
 }
 
-/** Returns the services sorted by ID. If an ID appears twice, the entry with the greater key wins. */
+/**
+ * Returns the services sorted by ID. If two table entries have the same service ID, the entry whose key sorts last
+ * wins.
+ */
 function servicesInOrder(table: MeshTable, conflicts: string[]): Map<string, ServiceEntry> {
   const sorted = [...table.services].sort(
     ([key, a], [other, b]) => compareText(a.serviceId, b.serviceId) || compareText(key, other),
@@ -522,7 +554,10 @@ type Ipv6Part = {
 /** The smallest MTU that IPv6 allows. Source: RFC 8200, section 5. */
 const IPV6_MTU_MIN = 1_280;
 
-/** Plans IPv6 from the IPv4 form of the tasks. Returns undefined if no network has IPv6 or this node cannot use it. */
+/**
+ * Computes the desired IPv6 state from the tasks' IPv4 entries. Returns undefined if no network has IPv6 or this node
+ * cannot use IPv6.
+ */
 function planIpv6(
   choices: Choices,
   tasks: readonly PlannedTask[],
@@ -541,7 +576,8 @@ function planIpv6(
   }
   const mtu = overlayMtu(options.underlayMtu);
   if (mtu < IPV6_MTU_MIN) {
-    // The kernel would reject the IPv6 addresses, and that error must not block IPv4.
+    // Skip IPv6 entirely. With this MTU the kernel would reject the IPv6 addresses, and that error would block the IPv4
+    // configuration too.
     conflicts.push(
       `IPv6 is disabled on this node's overlay networks: IPv6 requires an MTU of ${IPV6_MTU_MIN}, but the overlay MTU is ${mtu}`,
     );
