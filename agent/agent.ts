@@ -201,7 +201,7 @@ function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootst
     if (!(error instanceof ClusterError) || !wasInCluster(options.dataDir)) throw error;
     log.warn(
       { component: "bootstrap" },
-      `${error.message}. Ignored, because this host has already joined a cluster`,
+      `${error.message}. Ignored the bootstrap options, because this host has already joined a cluster`,
     );
     return undefined;
   }

@@ -19,7 +19,10 @@ export const program = new Command("shoal")
 program
   .command("version")
   .description("show the version")
-  .option("--json", "print JSON, including the feature level")
+  .option(
+    "--json",
+    "print JSON, including the highest cluster feature level that this binary supports",
+  )
   .action(async ({ json }: { json?: boolean }) => {
     if (json !== true) {
       process.stdout.write(`${version}\n`);

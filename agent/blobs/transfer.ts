@@ -106,7 +106,10 @@ export async function pullBlob(
     if (length === size && (await store.verify(id))) return true;
     await store.remove(id);
   }
-  throw new ClusterError("failed-precondition", `the downloaded data does not match sha256:${id}`);
+  throw new ClusterError(
+    "failed-precondition",
+    `the downloaded data does not match sha256:${id}, its expected digest`,
+  );
 }
 
 /** Repeats `step` until the receiver has `size` bytes or the blob is no longer wanted. Returns the final offset. */

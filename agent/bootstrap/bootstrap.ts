@@ -164,7 +164,10 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
     if (decision.type === "found") {
       await rejectAmbiguousName(decision.self);
       await node.init(own);
-      log.info({ component: "bootstrap", peers }, "All peers responded: cluster initialized");
+      log.info(
+        { component: "bootstrap", peers },
+        "All hosts in --cluster-peers responded: cluster initialized",
+      );
     } else {
       await node.join({ ...own, RemoteAddrs: decision.addrs, JoinToken: decision.token });
     }

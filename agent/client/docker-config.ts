@@ -40,7 +40,10 @@ export function readOptionalFile(path: string): string | undefined {
   }
   const text = decodeText(bytes);
   if (text !== undefined) return text;
-  throw new ClusterError("invalid-argument", `Cannot read ${path}: save it as UTF-8`);
+  throw new ClusterError(
+    "invalid-argument",
+    `Cannot read ${path}: its text encoding is not supported; save it as UTF-8`,
+  );
 }
 
 /**

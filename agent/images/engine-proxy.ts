@@ -16,7 +16,7 @@ export function proxyFor(url: URL, settings: ProxySettings): string | undefined 
   if (proxy.includes("xxxxx:xxxxx@")) {
     throw new ClusterError(
       "failed-precondition",
-      "the engine's HTTP proxy requires credentials, which the engine does not reveal",
+      "shoal cannot download images through the Docker Engine's HTTP proxy: the proxy requires credentials, which the engine does not reveal",
     );
   }
   return proxy.includes("://") ? proxy : `http://${proxy}`;

@@ -91,7 +91,7 @@ export function createLayerDownloads(ports: {
         },
         onInterrupted: ({ error, offset }) => {
           const about = { layer: digest, size, length: offset, err: error.message };
-          log.info(about, "Layer download interrupted; resuming");
+          log.info(about, "Image layer download interrupted; resuming");
         },
       },
     );

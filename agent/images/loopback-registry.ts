@@ -47,9 +47,13 @@ export function createLoopbackRegistry(random: Random): LoopbackRegistry {
     return new Promise((resolve, reject) => {
       started.on("error", (cause) => {
         reject(
-          new ClusterError("unavailable", `Cannot listen on 127.0.0.1: ${cause.message}`, {
-            cause,
-          }),
+          new ClusterError(
+            "unavailable",
+            `Cannot listen on 127.0.0.1 to serve cached image layers to the Docker Engine: ${cause.message}`,
+            {
+              cause,
+            },
+          ),
         );
       });
       started.listen(0, "127.0.0.1", () => {

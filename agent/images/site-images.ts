@@ -96,7 +96,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
     server.look();
     if (seedCount === 0) layers.rest();
     store.sweep(KEPT_MS, downloads.activeIds()).catch((error: unknown) => {
-      log.warn({ err: reasonOf(error) }, "Failed to remove old layers from the site cache");
+      log.warn({ err: reasonOf(error) }, "Failed to remove old image layers from the site cache");
     });
   };
   const looking = setInterval(look, MAINTENANCE_MS);
@@ -137,7 +137,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
     try {
       log.info(
         { image: reference, hosts: others.length + 1 },
-        "Pulling image through the site cache",
+        "Pulling image through the site cache (image layers shared by nearby nodes)",
       );
       await engineImages.pull(offer.name, manifest.digest, abort.signal);
       return { release };
@@ -162,8 +162,15 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
         // Catch every error, including bugs, because the engine can still pull the image directly.
         const about = { image: wish.reference, err: reasonOf(error) };
         if (error instanceof ClusterError)
-          log.info(about, "Site cache unavailable for this image; the engine pulls it directly");
-        else log.warn({ ...about, error }, "Failed to pull image through the site cache");
+          log.info(
+            about,
+            "Site cache unavailable for this image; the engine pulls it directly from the registry instead of from nearby nodes",
+          );
+        else
+          log.warn(
+            { ...about, error },
+            "Failed to pull image through the site cache; the Docker Engine pulls it from the registry instead",
+          );
         return NOTHING;
       } finally {
         seedCount -= 1;
@@ -220,7 +227,7 @@ function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
           if (hosts().some((host) => host.nodeId === nodeId)) return;
           throw new ClusterError(
             "forbidden",
-            "The calling node does not belong to this host's site",
+            "Image layer request rejected: the calling node does not belong to this host's site",
           );
         },
       });
@@ -233,7 +240,7 @@ function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
       if (hasFailed)
         log.warn(
           { err: error.message },
-          "Failed to listen for layer requests from other hosts of the site",
+          "Failed to listen for image layer requests from other hosts of the site (nodes that share image downloads)",
         );
       hasFailed = true;
       retry = setTimeout(look, LISTEN_RETRY_MS);

@@ -67,7 +67,11 @@ export function createSiteLayers(ports: {
     const known = connections.get(nodeId);
     if (known) return known;
     const own = ports.identity();
-    if (!own) throw new ClusterError("unavailable", "this node has no certificate");
+    if (!own)
+      throw new ClusterError(
+        "unavailable",
+        "cannot fetch image layers from other nodes: this node has no certificate",
+      );
     const made = connectRpc({
       addr: `${meshAddress}:${ports.port}`,
       tls: own.tls,
@@ -150,7 +154,7 @@ export function createSiteLayers(ports: {
             if (doubts >= REGISTRY_PROBES_MAX)
               throw new ClusterError(
                 "unavailable",
-                "the host that downloads this layer for the site makes no progress, although the registry is reachable from this host",
+                "the node that downloads this image layer on behalf of nearby nodes makes no progress, although the registry is reachable from this host",
               );
           }
           return;

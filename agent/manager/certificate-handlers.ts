@@ -86,7 +86,7 @@ export function certificateHandlers(options: {
       }
       const { id: nodeId, role } = caller;
       const certificatePem = await sign(cluster, { csrPem, nodeId, role });
-      if (expiredNodeId) log.info({ node: nodeId }, "Expired certificate renewed");
+      if (expiredNodeId) log.info({ node: nodeId }, "Renewed a node's expired certificate");
       return { role, certificatePem, caCertificatePem: trustedRoots(cluster) };
     },
     form: async ({ sealed }) => {

@@ -67,7 +67,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
         if (!(error instanceof ClusterError)) throw error;
         log.warn(
           { manager: nodeId, err: error.message },
-          "Failed to fetch the data keys from a manager",
+          "Failed to fetch the data keys, which encrypt secrets, from another manager",
         );
       }
     }
@@ -143,12 +143,15 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
         if (failure) {
           log.warn(
             { err: failure.message },
-            "Failed to re-encrypt an object with the current data key",
+            "Failed to re-encrypt stored secret data with the current data key",
           );
         }
         if (resealed?.keyId !== sealingId) {
           resealed = { keyId: sealingId, untilMs: performance.now() + RESEAL_AGAIN_MS };
-          log.info({ key: sealingId }, "Re-encryption with the current data key is complete");
+          log.info(
+            { key: sealingId },
+            "Re-encryption of secrets with the current data key is complete",
+          );
         }
         return IDLE_CHECK_MS;
       }

@@ -42,7 +42,10 @@ export function startLevelController(options: {
     await manager.propose([
       { type: "update", table: "cluster", id, ifVersion: version, set: { level } },
     ]);
-    log.info({ was: known, is: level }, "Feature level raised: all managers support it");
+    log.info(
+      { was: known, is: level },
+      "Feature level raised: all managers support it, so the cluster can now use newer shoal features",
+    );
   };
 
   const timer = setInterval(() => {

@@ -59,7 +59,7 @@ async function requestListener(
     if (!(error instanceof z.ZodError)) throw error;
     throw new ClusterError(
       "invalid-argument",
-      "The joining host sent an invalid join-listen response",
+      "Cannot check that the joining manager is reachable: it sent an invalid join-listen response",
     );
   }
 }

@@ -146,7 +146,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.restoredBefore) {
       throw new ClusterError(
         "deadline",
-        "It is unknown whether the change was made, because this manager installed a snapshot meanwhile; check, and retry if necessary",
+        "It is unknown whether the change was made, because this manager installed a snapshot of the Raft state meanwhile; check the result, and retry if necessary",
         { retry: "later" },
       );
     }

@@ -111,7 +111,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
         // The failure is expected if the node has left or been demoted meanwhile.
         if (!isCurrent()) return;
         if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-        log.warn({ err: error.message }, "Failed to join Raft; will retry");
+        log.warn({ err: error.message }, "Failed to join Raft as a manager; will retry");
         waitMs = RETRY_MS;
       }
       await pause(waitMs);

@@ -75,7 +75,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
       if (isVoter && reachable < majority(rest.length)) {
         log.warn(
           { member: nodeId, reachable, voters: voters.length },
-          "Cannot remove the member from Raft: the remaining managers would have no quorum",
+          "Cannot remove a demoted or deleted manager from Raft: the remaining managers would have no quorum",
         );
         return false;
       }
@@ -84,7 +84,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
         return false;
       }
       await manager.changeMembership({ type: "remove", nodeId });
-      log.info({ member: nodeId }, "Removed a member from Raft");
+      log.info({ member: nodeId }, "Removed a demoted or deleted manager from Raft");
       return true;
     }
   };

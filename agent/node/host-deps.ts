@@ -134,7 +134,10 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
 
 /** Logs an unexpected exception from a handler. */
 export function reportBug({ options }: NodeHost, where: string, error: unknown): void {
-  options.log.error({ where, err: textOf(error) }, "Unexpected error in a handler");
+  options.log.error(
+    { where, err: textOf(error) },
+    "Unexpected error in a handler; this is probably a bug in shoal",
+  );
 }
 
 export function textOf(error: unknown): string | undefined {
@@ -173,6 +176,9 @@ async function describe({ options: { log } }: NodeHost, { local, tls }: Member) 
     ...addresses,
   });
   if (bounded.firewall !== undefined) log.warn(bounded.firewall);
-  if (bounded.cut !== undefined) log.warn(`This node's description was truncated: ${bounded.cut}`);
+  if (bounded.cut !== undefined)
+    log.warn(
+      `This node's description, which it reports to the managers, was truncated: ${bounded.cut}`,
+    );
   return bounded;
 }

@@ -61,7 +61,11 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
           port,
           tls,
           clusterId: identity.clusterId,
-          onError: (where, error) => log.warn({ where, err: textOf(error) }, "RPC server error"),
+          onError: (where, error) =>
+            log.warn(
+              { where, err: textOf(error) },
+              "This manager's RPC server failed to handle a connection or request from another node",
+            ),
         });
       } catch (error) {
         throw await explainTakenPort(error, options.engineSocket);

@@ -163,7 +163,10 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
   const identity = options.advertiseAddr ? withAddress(rest, options.advertiseAddr) : rest;
   if (identity.advertiseAddr !== rest.advertiseAddr) {
     saveIdentity(dataDir, identity);
-    log.warn({ was: rest.advertiseAddr, is: identity.advertiseAddr }, "Advertised address changed");
+    log.warn(
+      { was: rest.advertiseAddr, is: identity.advertiseAddr },
+      "This node's advertised address changed",
+    );
   }
   now.state = { type: "idle", identity };
   const tls = lock.isLocked() ? undefined : loadTls(host);
@@ -208,7 +211,10 @@ async function sweep(
 ): Promise<void> {
   if (existsSync(join(dataDir, "node"))) {
     await sweepNode(options).catch((error: unknown) =>
-      log.warn({ err: String(error) }, "Failed to finish cleaning up after an interrupted leave"),
+      log.warn(
+        { err: String(error) },
+        "Failed to finish cleaning up after an interrupted leave from the cluster",
+      ),
     );
   }
   removeIdentity(dataDir);

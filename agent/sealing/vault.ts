@@ -192,7 +192,7 @@ function load(path: string, files: FileSealer): DataKey[] {
   if (parsed.success) return parsed.data;
   throw new ClusterError(
     "internal",
-    `Cannot read ${path}: it is damaged; remove it if another manager can supply the keys, otherwise restore it`,
+    `Cannot read ${path}: it is damaged; remove it if another manager can supply the keys, otherwise restore it. The file holds the keys that encrypt secrets`,
   );
 }
 

@@ -37,7 +37,10 @@ export function outliveAgent(
   };
   const restart = (why: unknown) => {
     if (isReleased) return;
-    log.warn({ why: String(why) }, "The socket holder process exited; restarting it");
+    log.warn(
+      { why: String(why) },
+      "The process that keeps shoal's API socket open while the agent is down exited; restarting it",
+    );
     setTimeout(start, RESTART_MS);
   };
   start();

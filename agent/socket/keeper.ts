@@ -58,12 +58,14 @@ export async function keepSocket(flags: KeeperFlags): Promise<void> {
   });
   log.info(
     { agent: flags.agent, ...(flags.host ? { host: flags.host } : {}) },
-    "Socket proxy started: the socket now stays available while the agent is down",
+    "Socket proxy started: shoal's Docker API socket now stays available while the agent is down",
   );
   setInterval(() => void standIn.look(), POLL_PERIOD_MS);
   setInterval(() => {
     if (host?.isWanted() || front.clientCount() > 0 || isMounted(flags.file)) return;
-    log.info("Socket proxy is exiting because no client or container uses the socket any more");
+    log.info(
+      "Socket proxy is exiting because no client or container uses shoal's API socket any more",
+    );
     process.exit(0);
   }, NEED_PERIOD_MS);
 }

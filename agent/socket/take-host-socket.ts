@@ -86,7 +86,7 @@ export async function guardHostSocket(taken: string, agent: string, log: Logger)
       if (await repairHostSocket(names)) {
         log.warn(
           { path: taken },
-          "The proxy on the host's Docker socket died; restored the engine's socket",
+          "shoal's proxy on the host's Docker socket died; restored the engine's socket, so docker commands now reach the local Docker Engine directly",
         );
         if (fileIdOf(names.marker) !== undefined) await takeHostSocket(taken, agent);
       }

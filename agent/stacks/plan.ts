@@ -659,7 +659,7 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
   if (data === undefined) {
     throw new ClusterError(
       "failed-precondition",
-      "the object was removed after the target revision, and its data cannot be restored: deploy the Compose file again",
+      "the secret or config was removed after the revision that you are rolling back to, and its data cannot be restored: deploy the Compose file again",
     );
   }
   const given = { ...model, Labels: labels, Data: data };
@@ -679,7 +679,7 @@ function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): v
   if (before.equals(Buffer.from(data, "base64"))) return;
   throw new ClusterError(
     "failed-precondition",
-    "cannot change the data of an existing object: remove name: from the file so that each version gets its own name, or use a new name",
+    "cannot change the data of an existing secret or config: remove name: from the Compose file so that each version gets its own name, or use a new name",
   );
 }
 
@@ -688,7 +688,7 @@ function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): 
   if (from === to) return;
   throw new ClusterError(
     "failed-precondition",
-    `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)}: remove name: from the file, or use a new name`,
+    `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)}: remove name: from the secret or config in the Compose file, or use a new name`,
   );
 }
 

@@ -211,7 +211,10 @@ export async function dialManager(
 ): Promise<Record<string, never>> {
   const serve = Object.hasOwn(servers, protocol) ? servers[protocol as StreamProtocol] : undefined;
   if (!serve) {
-    throw new ClusterError("not-implemented", `Stream protocol "${protocol}" is not supported`);
+    throw new ClusterError(
+      "not-implemented",
+      `Stream protocol "${protocol}" is not supported by this node`,
+    );
   }
   const peer = { nodeId: managerId, role: "manager" } as const;
   const socket = await dialStream({ addr, peer, token, tls, timeoutMs: DIAL_TIMEOUT_MS });

@@ -226,7 +226,7 @@ export function validatePools(
     if (other) {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot use pool ${pool}: it overlaps pool ${other.pool}`,
+        `Cannot use pool ${pool}: it overlaps pool ${other.pool}; each --default-addr-pool must be a separate range`,
       );
     }
     ranges.push({ pool, range });
@@ -236,7 +236,7 @@ export function validatePools(
   if (inside) {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot use pool ${inside.pool}: it lies within the mesh pool ${meshPool}`,
+      `Cannot use pool ${inside.pool}: it lies within the mesh pool ${meshPool}, which shoal reserves for node addresses; choose another --default-addr-pool`,
     );
   }
 }

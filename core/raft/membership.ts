@@ -63,7 +63,9 @@ export function planMembership(
       ]);
     case "promote": {
       if (!member)
-        return refuse(`Cannot promote "${change.nodeId}": it is not a member, add it first`);
+        return refuse(
+          `Cannot promote "${change.nodeId}": it is not a member of the managers' Raft group, add it first`,
+        );
       if (!member.isLearner) return { type: "unchanged" };
       const match = facts.matchIndex(change.nodeId);
       const lag = facts.lastIndex - (match ?? 0);
@@ -72,7 +74,9 @@ export function planMembership(
       const hasJoined = match !== undefined && match >= member.addedAtIndex;
       if (!hasJoined || lag > PROMOTE_LAG_ENTRIES_MAX) {
         const state = match === undefined ? "is not reachable yet" : `is ${lag} entries behind`;
-        return refuse(`Cannot promote "${change.nodeId}": it ${state}; try again later`);
+        return refuse(
+          `Cannot promote "${change.nodeId}" to a voting manager: it ${state}; try again later`,
+        );
       }
       return changed(
         members.map((m) => (m.nodeId === change.nodeId ? { ...m, isLearner: false } : m)),
@@ -96,7 +100,9 @@ export function planMembership(
     }
     case "set-addr":
       if (!member) {
-        return refuse(`Cannot set the address of "${change.nodeId}": it is not a member`);
+        return refuse(
+          `Cannot set the address of "${change.nodeId}": it is not a member of the managers' Raft group`,
+        );
       }
       return replaceAddr(members, member, change.addr);
     default:

@@ -135,7 +135,7 @@ async function open(
     log.close();
     throw new ClusterError(
       "failed-precondition",
-      `Cannot start: state.db is at entry ${appliedIndex}, but raft.db in "${init.dir}" ends at ${last}; the files must match, so restore both or delete both`,
+      `Cannot start this manager: its cluster state in state.db is at entry ${appliedIndex}, but raft.db in "${init.dir}" ends at ${last}; the files must match, so restore both or delete both`,
       // The log has lost its last entries, and possibly a vote, so treat it as corrupt.
       { details: { isDamaged: true } },
     );
@@ -300,7 +300,7 @@ function openLog(init: Init, room: DiskFullOptions): SqliteLog {
       if (isEmpty) {
         throw new ClusterError(
           "failed-precondition",
-          `Cannot force a new cluster: "${dir}" has no log; start without --force-new-cluster`,
+          `Cannot force a new cluster: "${dir}" has no Raft log; start without --force-new-cluster`,
         );
       }
       return forceNewClusterBatch(stored, nodeId, forceNewCluster.addr);
@@ -372,7 +372,10 @@ function handleEarly(
     setImmediate(() => server.exit());
     return { type: "done" };
   }
-  throw new ClusterError("unavailable", `Cannot ${input.type}: the log is still being opened`);
+  throw new ClusterError(
+    "unavailable",
+    `Cannot handle the ${input.type} request: the Raft log is still being opened`,
+  );
 }
 
 function handle(

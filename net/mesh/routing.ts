@@ -163,7 +163,10 @@ export function kernelRouting(run: RunCommand): Routing {
         const lines = changes.map((change) => change.line);
         const result = await run(["sysctl", "-e", "-q", "-w", ...lines]);
         if (result.code !== 0) {
-          throw new ClusterError("unavailable", `Failed to set sysctls: ${errorSummary(result)}`);
+          throw new ClusterError(
+            "unavailable",
+            `Failed to set sysctls for overlay networking: ${errorSummary(result)}`,
+          );
         }
       }
       const unfiltered = plan.filter.hasBrNetfilter

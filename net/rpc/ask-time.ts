@@ -41,7 +41,7 @@ export async function askTime(options: {
     if (readCertificate(certificatePem).nodeId !== nodeId) {
       throw new ClusterError(
         "unauthenticated",
-        `The manager at ${addr} issued a certificate for a different node`,
+        `The manager at ${addr} issued a certificate for a different node than this one, which requested it`,
       );
     }
     const fromMs = Date.parse(new X509Certificate(certificatePem).validFrom);

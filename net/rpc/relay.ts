@@ -168,7 +168,11 @@ export function createRelay(options: {
       const by = connection.handOver ? await trunkSoon() : undefined;
       // Give up if the node disconnected while waiting for the leader. It may have opened a session elsewhere since,
       // which this request must not replace.
-      if (isGone) throw new ClusterError("unavailable", "The node has disconnected");
+      if (isGone)
+        throw new ClusterError(
+          "unavailable",
+          "The node has disconnected before its session could be relayed to the leader",
+        );
       const { nodeId, clusterId, role, certificate, address } = connection.peer;
       if (!by || !connection.handOver || !nodeId || !clusterId || !role) throw options.notLeader();
       const id = nextId++;

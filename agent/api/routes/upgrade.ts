@@ -122,7 +122,10 @@ export const UPGRADE_ROUTES = [
 
 function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
   if (upgrade) return upgrade;
-  throw new ClusterError("not-implemented", "This node's shoal binary cannot be upgraded remotely");
+  throw new ClusterError(
+    "not-implemented",
+    "This node's shoal binary cannot be upgraded remotely: install the new version on the host itself",
+  );
 }
 
 /**

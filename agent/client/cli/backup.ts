@@ -68,7 +68,10 @@ export function readPassphrase(path: string | undefined): string | undefined {
   }
   const [line = ""] = text.split(/\r?\n/, 1);
   if (line === "") {
-    throw new ClusterError("invalid-argument", `Cannot use ${path}: its first line is empty`);
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot use ${path} as the passphrase file: its first line is empty`,
+    );
   }
   return line;
 }

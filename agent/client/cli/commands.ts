@@ -75,7 +75,7 @@ function addInspectionCommands(program: Command): void {
 
   withEndpoint(program.command("ui"))
     .description("Open the web console on this machine: alerts, logs, shells and actions")
-    .option("--read-only", "Disable all changes")
+    .option("--read-only", "Disable all actions in the console that change the cluster")
     .option("--port <number>", "Port on 127.0.0.1; 0 selects a free port", "0")
     .action((flags: UiFlags, command: Command) =>
       runWithClient(command, "changes", async (api) => {
@@ -132,9 +132,9 @@ function addSocketAndNetworkCommands(program: Command): void {
   program
     .command("host-socket")
     .description("Serve the cluster API on the default Docker socket")
-    .option("--release", "Return the socket to the Docker Engine")
+    .option("--release", "Return the default Docker socket to the Docker Engine")
     .option("--engine <path>", "Path of the Docker Engine's socket", DEFAULT_ENGINE)
-    .option("--socket <path>", "Path of shoal's socket", DEFAULT_SOCKET)
+    .option("--socket <path>", "Path of shoal's API socket", DEFAULT_SOCKET)
     .action((flags: { release?: boolean; engine: string; socket: string }) =>
       orExit(async () => {
         const { giveHostSocketBack, takeHostSocket } = await import(
@@ -294,7 +294,7 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
   program
     .command("wipe", { hidden: true })
     .description(
-      "Remove the containers, networks and firewall rules that a former node left on this host",
+      "Remove the containers, networks and firewall rules that remain on this host from a cluster it was in",
     )
     .option("--data-dir <dir>", "The agent's data directory", DEFAULT_DATA_DIR)
     .option("--socket <path>", `The agent's socket (default: ${DEFAULT_SOCKET})`)
@@ -309,7 +309,11 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
 }
 
 function addSlotCommands(program: Command): void {
-  const slots = program.command("slots").description("Manage the slots of a stateful service");
+  const slots = program
+    .command("slots")
+    .description(
+      "Manage the slots of a stateful service: its numbered replicas, each pinned to a node",
+    );
   withEndpoint(slots.command("ls"))
     .description("List the slots with their pinned nodes and addresses")
     .argument("<service>")
@@ -324,7 +328,10 @@ function addSlotCommands(program: Command): void {
     .argument("<service>")
     .argument("<slot>", "Slot number")
     .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
-    .option("--force", "Move the slot even if the node cannot run it now; the task then waits")
+    .option(
+      "--force",
+      "Move the slot even if the node cannot run it now; the task then waits until the node can",
+    )
     .action(
       (
         service: string,
@@ -358,9 +365,9 @@ function addStackCommands(program: Command): void {
       .requiredOption("-c, --compose-file <path...>", "Compose files, or - for standard input")
       .option(
         "--env-file <path>",
-        "File with variables for interpolation (default: .env next to the first file)",
+        "File with variables for interpolation (default: .env next to the first Compose file)",
       )
-      .option("--no-prune", "Keep services that are no longer in the files")
+      .option("--no-prune", "Keep services that are no longer in the Compose files")
       .addOption(
         new Option("--resolve-image <when>", "When to query the registries for image digests")
           .choices(["always", "changed", "never"])

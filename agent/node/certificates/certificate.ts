@@ -118,7 +118,10 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
     const attempt = (failures = 0) => {
       ports.exclusive(renew).catch((error: unknown) => {
         const retryMs = backOffMs(failures, RETRY_MS_MIN, RETRY_MS_MAX);
-        log.warn({ err: String(error), retryMs }, "Failed to renew the certificate; will retry");
+        log.warn(
+          { err: String(error), retryMs },
+          "Failed to renew this node's certificate; will retry",
+        );
         if (!ports.tls()) return;
         clearTimeout(timer);
         timer = setTimeout(() => attempt(failures + 1), retryMs);

@@ -226,7 +226,10 @@ function createTimeEstimate(ports: ClockDeps) {
       writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);
     } catch (cause) {
       // Usually a full disk. The previously stored time is still a valid lower bound.
-      log.warn({ err: String(cause) }, "Failed to write pki/last-time");
+      log.warn(
+        { err: String(cause) },
+        "Failed to write pki/last-time, which is used to detect a wrong clock after a restart",
+      );
     }
   };
 

@@ -78,7 +78,7 @@ export async function forceDamaged(
   if (isAlive) {
     throw new ClusterError(
       "failed-precondition",
-      "Cannot force a new cluster: the other managers have a leader and a quorum, and this one is about to be rebuilt from them; wait for it, or stop them first",
+      "Cannot force a new cluster: the other managers have a leader and a quorum, and this manager's Raft state is about to be rebuilt from them; wait for the rebuild, or stop them first",
     );
   }
   const former = others.map(({ nodeId }) => nodeId);
@@ -118,11 +118,17 @@ async function startDamaged(
     if (!(error instanceof ClusterError)) throw error;
     const isUnusable = error.code === "failed-precondition" || error.details["isDamaged"] === true;
     if (!isUnusable) throw error;
-    log.error({ err: error.message }, "The Raft log is unreadable: falling back to state.db");
+    log.error(
+      { err: error.message },
+      "The Raft log is unreadable: falling back to state.db, this manager's copy of the cluster state",
+    );
     const { nodeId, advertiseAddr: addr } = member.identity;
     const key = loadStorageKey(host.dataDir, host.lock.files);
     const index = writeLogFromState(host.dataDir, { nodeId, addr }, key);
-    log.warn({ index }, "Recreated the Raft log from state.db: later changes are lost");
+    log.warn(
+      { index },
+      "Recreated the Raft log from state.db, this manager's copy of the cluster state: changes that were not yet in that copy are lost",
+    );
     return startManaging(life, member, {});
   }
 }

@@ -175,7 +175,10 @@ function threadOptions(life: Lifecycle, member: Member): ThreadsOptions {
     },
     onStateOutput: (output) => tell((parts) => stateChanged(life, member, parts, output)),
     onStatus: (status) => tell((parts) => statusChanged(life, member, parts, status)),
-    onRemoved: () => life.log.warn("This node is no longer a Raft member"),
+    onRemoved: () =>
+      life.log.warn(
+        "This node is no longer a Raft member: it was removed from the cluster's managers",
+      ),
   };
 }
 

@@ -65,13 +65,18 @@ async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Membe
         if (life.deps.files.isRebuildPending()) life.deps.files.clearForRebuild();
         await startManaging(life, member, {});
         stayInRaft(life, member);
-        log.info("Rejoining Raft with an empty log to rebuild this manager");
+        log.info(
+          "Rejoining Raft with an empty log to rebuild this manager's state from the other managers",
+        );
       });
     } catch (error) {
       // The failure is expected if the node has left or been demoted meanwhile.
       if (!isDue()) return;
       if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-      log.warn({ err: error.message }, "Failed to rebuild this manager; will retry");
+      log.warn(
+        { err: error.message },
+        "Failed to rebuild this manager's Raft state from the other managers; will retry",
+      );
       await Bun.sleep(RETRY_MS);
     }
   }

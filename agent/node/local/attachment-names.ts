@@ -67,7 +67,10 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
   let isSyncing = false;
   const isNeeded = () => !isStopped && held.size > 0 && options.nodeId() !== undefined;
   const failed = (error: unknown) =>
-    log.debug({ err: String(error) }, "Failed to report the names of attached containers");
+    log.debug(
+      { err: String(error) },
+      "Failed to report the names of attached containers to the managers, for DNS on overlay networks",
+    );
 
   const syncSoon = async () => {
     isDue = true;

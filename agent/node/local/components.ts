@@ -175,8 +175,15 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "encryption") options.onEncryption(output.encryption);
     else if (output.type === "passage") passage.follow(output.plan);
     else if (output.type === "repaired")
-      log.warn({ what: output.what }, "Repaired drift in the mesh's kernel state");
-    else log.error({ err: output.message }, "Failed to program the mesh into the kernel");
+      log.warn(
+        { what: output.what },
+        "Repaired drift in the overlay networks' kernel state: it no longer matched what shoal had configured",
+      );
+    else
+      log.error(
+        { err: output.message },
+        "Failed to program the mesh (the overlay networks' routes and firewall rules) into the kernel",
+      );
   });
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), passage.stop()]);

@@ -64,7 +64,10 @@ export function createNatTunnelThread(options: {
         return;
       }
       started.hasFailed = true;
-      log.warn({ err: output.message }, "The NAT tunnel failed");
+      log.warn(
+        { err: output.message },
+        "The NAT tunnel failed: it carries overlay traffic to and from nodes behind NAT",
+      );
     });
     return started;
   };

@@ -66,7 +66,7 @@ export function createLastContact(options: {
         // The disk may be read-only. This is harmless for now, because the time is used only while disconnected.
         options.log.warn(
           { err: String(cause) },
-          "Failed to remove pki/alone-since after reconnecting to the managers",
+          "Failed to remove pki/alone-since (the time of the last manager contact) after reconnecting to the managers",
         );
       }
     },

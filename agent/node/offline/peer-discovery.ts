@@ -127,7 +127,10 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
       if (!ports.isNewest(nodeId, beginMs)) return;
       const known = ports.addressOf(nodeId);
       if (known === undefined || known === dataPathAddr) return;
-      log.info({ node: nodeId, was: known, is: dataPathAddr }, "A peer's address has changed");
+      log.info(
+        { node: nodeId, was: known, is: dataPathAddr },
+        "Another node's address has changed",
+      );
       ports.found({ nodeId, dataPathAddr });
     }
   };

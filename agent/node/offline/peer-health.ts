@@ -126,7 +126,10 @@ function startRound(ports: PeerHealthDeps): Round {
       next = 0;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      log.debug({ node: nodeId, err: error.message }, "Failed to connect to a peer");
+      log.debug(
+        { node: nodeId, err: error.message },
+        "Failed to connect to a peer node to exchange task health",
+      );
       if (failures > 0 && !isConnectionRefused(error) && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
       }
@@ -188,7 +191,7 @@ function startRound(ports: PeerHealthDeps): Round {
           if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
             throw new ClusterError(
               "unauthenticated",
-              "Connection rejected: the calling node used an older certificate than on an earlier connection",
+              "Connection rejected: the calling node used an older certificate than on an earlier connection, so it may run from an old copy of its disk",
             );
           }
         },
@@ -198,7 +201,10 @@ function startRound(ports: PeerHealthDeps): Round {
       else server = started;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      log.warn({ err: error.message }, "Failed to listen for task health reports from peers");
+      log.warn(
+        { err: error.message },
+        "Failed to listen for task health reports from peers (other nodes), which are used while no manager is reachable",
+      );
     }
   };
   void begin().catch(crash);

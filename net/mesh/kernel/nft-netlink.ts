@@ -168,7 +168,7 @@ export function openNft(
     if (isMute)
       throw new ClusterError(
         "unavailable",
-        "Netlink is disabled until the agent restarts, because an earlier response from the kernel was lost",
+        "Cannot update nftables over netlink until the agent restarts, because an earlier response from the kernel was lost",
       );
     socket ??= open();
     return socket;

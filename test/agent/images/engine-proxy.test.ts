@@ -38,6 +38,6 @@ test.each([
 test("a proxy whose credentials the engine masks is rejected", () => {
   const HttpsProxy = "http://xxxxx:xxxxx@secure.test:3129";
   expect(() => proxyFor(new URL("https://registry.test"), { HttpsProxy })).toThrow(
-    "the engine's HTTP proxy requires credentials",
+    "the Docker Engine's HTTP proxy: the proxy requires credentials",
   );
 });

@@ -150,10 +150,10 @@ test("after a registry error the pull is left to the engine, and the reason is l
   await seed(host);
   await host.images.seed({ reference: "registry.test:99999/app" }, () => undefined);
   expect(host.logged).toEqual([
-    `Site cache unavailable for this image; the engine pulls it directly: ${registry.host} responded with status 403: not for you`,
-    "Pulling image through the site cache: ",
-    `Site cache unavailable for this image; the engine pulls it directly: ${registry.host} responded with status 404`,
-    'Site cache unavailable for this image; the engine pulls it directly: Invalid registry address "registry.test:99999"',
+    `Site cache unavailable for this image; the engine pulls it directly from the registry instead of from nearby nodes: ${registry.host} responded with status 403: not for you`,
+    "Pulling image through the site cache (image layers shared by nearby nodes): ",
+    `Site cache unavailable for this image; the engine pulls it directly from the registry instead of from nearby nodes: ${registry.host} responded with status 404`,
+    'Site cache unavailable for this image; the engine pulls it directly from the registry instead of from nearby nodes: Invalid registry address "registry.test:99999"',
   ]);
   expect([...host.engine.images]).toEqual([]);
 });

@@ -385,7 +385,7 @@ describe("planStack()", () => {
       [3, 1],
     ]);
     expect(refusal(revision("9"))).toContain(
-      "secret shop_key-9: the object was removed after the target revision",
+      "secret shop_key-9: the secret or config was removed after the revision that you are rolling back to",
     );
   });
 
@@ -554,7 +554,7 @@ describe("planStack()", () => {
       "network shop_default: cannot change Internal of an existing network from null to true",
     );
     expect(refusal(wanted, data("b"))).toContain(
-      "secret fixed: cannot change the data of an existing object",
+      "secret fixed: cannot change the data of an existing secret or config",
     );
   });
 });

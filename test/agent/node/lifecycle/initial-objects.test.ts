@@ -204,7 +204,7 @@ describe("foundCluster()", () => {
       "invalid-argument: Cannot allocate /24 subnets from pool 10.1.0.0/25",
     );
     expect(await refusal({ DefaultAddrPool: ["10.0.0.0/8", "10.1.0.0/16"] })).toBe(
-      "invalid-argument: Cannot use pool 10.1.0.0/16: it overlaps pool 10.0.0.0/8",
+      "invalid-argument: Cannot use pool 10.1.0.0/16: it overlaps pool 10.0.0.0/8; each --default-addr-pool must be a separate range",
     );
     expect(await refusal({ DefaultAddrPool: ["10.255.8.0/21"] })).toContain(
       "it lies within the mesh pool 10.255.0.0/16",
