@@ -19,9 +19,9 @@ export function containerOptionTable(): string {
   const rejected = codeList(Object.keys(UNSUPPORTED_FLAGS));
   return [
     table(head, rows),
-    "The following `docker run` flags have no label, because `docker service create` already has an equivalent or " +
-      "because the flag does not apply to services. If you use one as a label, the error explains what to do " +
-      `instead: ${rejected}.`,
+    "Some `docker run` flags cannot be set with a label. Either `docker service create` already has an equivalent, " +
+      "or the flag does not apply to services. If you use such a flag as a label, the error explains what to do " +
+      `instead. These flags are: ${rejected}.`,
   ].join("\n\n");
 }
 

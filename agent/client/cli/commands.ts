@@ -194,7 +194,7 @@ function addAdministrationCommands(program: Command): void {
     .command("vault")
     .description("Manage the key that encrypts secrets at rest");
   withEndpoint(vault.command("rotate"))
-    .description("Replace the key and re-encrypt all secrets; run it on a manager")
+    .description("Rotate the key that encrypts secrets; run it on a manager")
     .option("--detach", "Do not wait for the rotation to finish")
     .action((flags: { detach?: boolean }, command: Command) =>
       runWithClient(command, "changes", async (api) => {
@@ -410,7 +410,7 @@ function addStackCommands(program: Command): void {
     );
   withWait(
     withEndpoint(stack.command("rollback")).description(
-      "Roll back to an earlier revision, recorded as a new revision",
+      "Roll back a stack by redeploying an earlier revision as a new one",
     ),
   )
     .argument("<name>")
