@@ -44,14 +44,20 @@ export type AgentOptions = {
   /** The local Docker Engine's socket. */
   engine: string;
   logLevel: string;
-  /** The address to advertise to other nodes, if it has changed since init or join, or for automatic bootstrap. */
+  /**
+   * The address to advertise to other nodes. Set it for automatic bootstrap, or if the address has changed since init
+   * or join.
+   */
   advertiseAddr?: string;
   meshBackend: "auto" | BackendName;
-  /** `tcp://<address>:<port>`: also serve the API to other machines, over mutual TLS. */
+  /**
+   * An additional address at which to serve the API to other machines, over mutual TLS. The format is
+   * `tcp://<address>:<port>`.
+   */
   apiListen?: string;
   /**
-   * For automatic cluster bootstrap: the comma-separated list of managers, and (next field) the file with the secret
-   * that all hosts share.
+   * The comma-separated list of managers for automatic cluster bootstrap. `clusterSecretFile` holds the bootstrap
+   * secret that all hosts share.
    */
   clusterPeers?: string;
   clusterSecretFile?: string;
@@ -188,10 +194,10 @@ export async function runAgent(options: AgentOptions): Promise<void> {
 }
 
 /**
- * Creates the controller for automatic cluster bootstrap, or returns undefined if bootstrap is not configured. On a
- * host that has already joined a cluster, invalid options (such as a deleted secret file) are only logged, so that the
- * agent still starts.
- * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
+ * Creates the controller for automatic cluster bootstrap, or returns undefined if bootstrap is not configured. If the
+ * host has already joined a cluster, invalid options (such as a deleted secret file) are only logged, so that the agent
+ * still starts.
+ * @throws {ClusterError} with code `invalid-argument` if bootstrap options are missing or invalid.
  */
 function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootstrap | undefined {
   try {
@@ -209,7 +215,7 @@ function createBootstrapIfConfigured(options: AgentOptions, log: Logger): Bootst
 
 /**
  * Validates the `--cluster-*` options and reads the secret file. Returns undefined if bootstrap is not configured.
- * @throws {ClusterError} invalid-argument for missing or invalid bootstrap options.
+ * @throws {ClusterError} with code `invalid-argument` if bootstrap options are missing or invalid.
  */
 function parseBootstrapOptions(
   options: AgentOptions,

@@ -11,7 +11,7 @@ export function spawnWorker(name: WorkerName): Worker {
   return new Worker(ENTRIES[name]);
 }
 
-// Each URL is a literal, so that a search finds it when a file is renamed.
+// Write each URL as a literal, so that anyone who renames a worker file can find the reference by searching.
 const ENTRIES: Record<WorkerName, URL> = {
   consensus: new URL("./consensus-worker.ts", import.meta.url),
   state: new URL("./state-worker.ts", import.meta.url),

@@ -22,8 +22,9 @@ export type ErrorCode =
   | "internal";
 
 /**
- * A cause that is more specific than `ErrorCode`, carried in `details.reason`. Branch on it rather than on the message.
- * Released versions do not send these; frozen.ts has the message fragments that identify their errors.
+ * A more specific cause than `ErrorCode`, sent in `details.reason`. Callers should check it instead of the message
+ * text. Older shoal versions do not send a reason, so their errors are recognized by the message fragments in
+ * frozen.ts.
  */
 export type ErrorReason =
   /**

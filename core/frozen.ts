@@ -69,7 +69,10 @@ export const FORMAT_MARKERS = {
   resolvConf: "# Set by shoal in place of 127.0.0.11, to resolve names of overlay networks.",
 } as const;
 
-/** Status texts in the replicated state. A leader of any version compares the text that its predecessor stored. */
+/**
+ * Status texts that are stored in the replicated state. They must not change, because a new leader compares them with
+ * the texts that a leader of another version stored.
+ */
 export const STATUS_TEXTS = {
   nodeLeft: "node left the swarm",
   agentRestarting: "its agent restarts",
@@ -80,7 +83,7 @@ export const STATUS_TEXTS = {
   updateInProgress: "update in progress",
 } as const;
 
-/** Texts of stored event log entries, from which the history of an object is reconstructed. */
+/** The texts of stored event log entries. An object's history is reconstructed by matching these texts. */
 export const EVENT_TEXTS = {
   created: "created",
   removed: "removed",

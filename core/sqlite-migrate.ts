@@ -14,7 +14,8 @@ export type MigrationStep = {
 
 /**
  * Runs the steps needed to bring the file's `user_version` up to `version`.
- * @throws {ClusterError} failed-precondition if the file is newer than `version`, or older than the first step.
+ * @throws {ClusterError} with code `failed-precondition` if the file is newer than `version`, or too old for the first
+ * step.
  */
 export function migrate(
   db: Database,

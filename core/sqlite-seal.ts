@@ -19,8 +19,8 @@ const HEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
 /**
- * The maximum number of cached derived keys. Each process start uses a new salt, and so a new derived key, which is
- * needed as long as data from that start is stored.
+ * The maximum number of cached derived keys. Each process start derives a new key from a new salt. A key is needed for
+ * as long as data encrypted with it is stored.
  */
 const SALTS_MAX = 256;
 /** The prefix of encrypted text. Plaintext values are JSON, which never starts with it. */
@@ -30,7 +30,10 @@ export type RowSealer = {
   /** Identifies the key without revealing it. */
   readonly keyId: string;
   seal(context: string, plain: Uint8Array): Uint8Array;
-  /** @throws {ClusterError} internal if the data is corrupt, or was encrypted with another key or context. */
+  /**
+   * Decrypts the output of `seal`.
+   * @throws {ClusterError} with code `internal` if the data is corrupt, or was encrypted with another key or context.
+   */
   open(context: string, sealed: Uint8Array): Uint8Array;
   sealText(context: string, text: string): string;
   /** @throws {ClusterError} in the same cases as `open`, and if the text is not encrypted. */

@@ -12,7 +12,10 @@ export type App = { fetch(request: Request): Response | Promise<Response> };
 
 const STARTUP_ROOTS = new Set(STARTUP_ROUTES.map(({ path }) => rootOf(path)));
 
-/** Creates the lazily loading app. Its responses are identical to those of the full app. */
+/**
+ * Creates an API app that serves the startup routes itself, and loads the full app only when another route is
+ * requested. Its responses are identical to those of the full app.
+ */
 export function createFirstApp(ports: ApiDeps, upgrade?: HostUpgrade): App {
   const context = createContext(ports, upgrade);
   const startup = createRouter(context, STARTUP_ROUTES);

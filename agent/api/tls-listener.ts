@@ -55,7 +55,7 @@ export type TlsListener = {
 
 /**
  * Parses the TLS listener's options. Returns undefined if none is set. The host in `apiListen` is optional.
- * @throws {ClusterError} invalid-argument
+ * @throws {ClusterError} with code `invalid-argument` if the options are invalid.
  */
 export function parseApiListen(
   options: Partial<ApiTlsFiles> & { apiListen?: string },
@@ -92,8 +92,8 @@ function parseAddress(text: string): { host: string; port: number } {
 
 /**
  * Starts the TLS listener.
- * @throws {ClusterError} invalid-argument if a certificate file is unusable; unavailable if the address cannot be
- * bound.
+ * @throws {ClusterError} with code `invalid-argument` if a certificate file is unusable, or `unavailable` if the
+ * address cannot be bound.
  */
 export async function startTlsListener(options: TlsListenerOptions): Promise<TlsListener> {
   const { host, files, upstreams } = options;
@@ -111,7 +111,10 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     endToldAtMs = performance.now();
     options.onProblem?.(text);
   };
-  /** Addresses whose rejection was logged since the last reload, so that one client cannot flood the log. */
+  /**
+   * The client addresses whose rejection has been logged since the last certificate reload. Each is logged once, so
+   * that one client cannot flood the log.
+   */
   const refused = new Set<string>();
   const refuse = (socket: TLSSocket, why: string) => {
     const address = socket.remoteAddress ?? "";

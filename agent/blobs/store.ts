@@ -36,17 +36,18 @@ export type BlobStore = {
     onLength?: (length: number) => void,
   ): Promise<void>;
   /**
-   * Appends a chunk that a sender pushed. A chunk whose offset differs from the blob's current length is ignored.
-   * Returns the blob's length afterwards, which is the offset from which the sender should continue.
-   * @throws {ClusterError} invalid-argument if the chunk is too large; see also `reserve`.
+   * Appends a chunk to a blob. The chunk is ignored unless its offset equals the blob's current length. Returns the
+   * blob's new length, which is the offset at which the sender should continue.
+   * @throws {ClusterError} with code `invalid-argument` if the chunk is too large. See `reserve` for other errors.
    */
   put(chunk: BlobChunk): Promise<number>;
   /** Returns whether the file's SHA-256 equals `id`, and removes the file if it does not. */
   verify(id: string): Promise<boolean>;
   remove(id: string): Promise<void>;
   /**
-   * Makes a blob of `size` bytes fit the quota by evicting the least recently used blobs that are not `pinned`.
-   * @throws {ClusterError} invalid-argument if the blob is too large; failed-precondition if it still does not fit.
+   * Makes room in the quota for a blob of `size` bytes. Evicts the least recently used blobs, except the `pinned` ones.
+   * @throws {ClusterError} with code `invalid-argument` if the blob is too large, or `failed-precondition` if it does
+   * not fit even after eviction.
    */
   reserve(id: string, size: number, pinned?: ReadonlySet<string>): Promise<void>;
   /** Removes the blobs that are not `pinned` and were last used at least `unusedMs` ago. */

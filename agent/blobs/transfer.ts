@@ -6,8 +6,8 @@ import { type BlobStore, CHUNK_BYTES_MAX } from "./store.ts";
 const CHUNK_BYTES_MIN = 4_096;
 const CHUNK_BYTES_FIRST = 16_384;
 /**
- * Target time for sending one chunk. Heartbeats share the connection, so this is also the longest that a chunk delays
- * them on a slow link.
+ * The target time for sending one chunk. Heartbeats share the connection, so this also limits how long a chunk can
+ * delay them on a slow link.
  */
 const CHUNK_TARGET_MS = 500;
 /**
@@ -69,7 +69,7 @@ export type BlobSource = {
 /**
  * Downloads a blob into the store and verifies its hash. Returns false if the download was cancelled through
  * `options.isWanted`.
- * @throws {ClusterError} failed-precondition if the blob exceeds the quota or fails verification twice.
+ * @throws {ClusterError} with code `failed-precondition` if the blob exceeds the quota or fails verification twice.
  */
 export async function pullBlob(
   store: BlobStore,

@@ -57,11 +57,11 @@ export type BootstrapNode = {
 };
 
 export type Bootstrap = {
-  /** Starts polling the peers. A host that is or has been in a cluster never initializes or joins one automatically. */
+  /** Starts polling the peers. Automatic init or join happens only if this host has never been in a cluster. */
   start(node: BootstrapNode, request: LocalRequest): void;
   /**
-   * Responds, as a manager, to a bootstrapping host with the cluster's join tokens.
-   * @throws {ClusterError} unauthenticated if the other host has a different secret.
+   * Sends the cluster's join tokens in response to a bootstrapping host. Used on managers.
+   * @throws {ClusterError} with code `unauthenticated` if the other host has a different secret.
    */
   answer(
     sealed: Uint8Array,
@@ -76,7 +76,7 @@ export type Bootstrap = {
 
 /**
  * Parses `--cluster-peers`.
- * @throws {ClusterError} invalid-argument
+ * @throws {ClusterError} with code `invalid-argument` if the list is invalid.
  */
 export function parsePeers(text: string): string[] {
   const peers = text
@@ -247,8 +247,8 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
 
 /**
  * Resolves a peer's name to the IP address to advertise, because other hosts may be unable to resolve the name. Returns
- * undefined if the name resolves to loopback, as a host's own name does on Debian; init and join then fall back to the
- * host's only address.
+ * undefined if the name resolves to a loopback address, as a host's own name does on Debian. Init and join then fall
+ * back to the host's only address.
  */
 async function addressOf(peer: string | undefined): Promise<string | undefined> {
   if (peer === undefined) return undefined;
@@ -258,9 +258,9 @@ async function addressOf(peer: string | undefined): Promise<string | undefined> 
 }
 
 /**
- * Checks that the name of the first peer, which initializes the cluster, identifies exactly one host. If several hosts
- * recognized the name as their own, each of them would create a separate cluster.
- * @throws {ClusterError} failed-precondition
+ * Checks that the first peer's name identifies exactly one host. The first peer initializes the cluster, so several
+ * hosts with that name would each create a separate cluster.
+ * @throws {ClusterError} with code `failed-precondition` if the check fails.
  */
 async function rejectAmbiguousName(founder: string): Promise<void> {
   const { host } = splitAddress(founder);
@@ -277,7 +277,10 @@ async function rejectAmbiguousName(founder: string): Promise<void> {
     throw refuse("it is a loopback address on every host");
 }
 
-/** Resolves a host name to its IPv4 addresses. @throws {ClusterError} unavailable if the lookup fails. */
+/**
+ * Resolves a host name to its IPv4 addresses.
+ * @throws {ClusterError} with code `unavailable` if the lookup fails.
+ */
 async function addressesOf(host: string): Promise<string[]> {
   if (isIP(host) !== 0) return [host];
   try {

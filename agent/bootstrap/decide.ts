@@ -1,10 +1,11 @@
 /**
  * Decides whether a host that has never been in a cluster should initialize one, join one or wait. Has no side effects.
  *
- * One peer list must never produce two clusters. Only the first host of the list may initialize a cluster, and only
- * after every other peer has reported, in the same poll, that it was never a member: an unreachable peer might belong
- * to an existing cluster. Each peer must also confirm that it is the list entry that was dialed, because a name may
- * resolve to the wrong host. All other hosts wait and then join.
+ * These rules ensure that one peer list never produces two clusters:
+ * - Only the first host in the list may initialize a cluster. All other hosts wait and then join.
+ * - Before it does, every other peer must report, in the same poll, that it was never a member. An unreachable peer
+ *   blocks this, because it might belong to an existing cluster.
+ * - Each peer must confirm that it is the list entry that was dialed, because a name may resolve to the wrong host.
  */
 import type { BootstrapResponse } from "./message.ts";
 
@@ -68,7 +69,7 @@ export function decideBootstrap(
   return { type: "found", self };
 }
 
-/** Returns the reports that came from this host itself, which identify its entry in the peer list. */
+/** Returns the reports that this host received from itself. They show which entry in the peer list is this host. */
 export function ownReports(
   me: { bootId: string },
   reports: readonly PeerReport[],

@@ -22,11 +22,17 @@ import {
 } from "./message.ts";
 
 const ASK_TIMEOUT_MS = 3_000;
-/** Lifetime of the throwaway certificate. It identifies nobody, but TLS requires it to be valid. */
+/**
+ * The lifetime of the temporary self-made certificate. The certificate proves no identity, but TLS requires that it has
+ * not expired.
+ */
 const CERTIFICATE_LIFETIME_MS = 10 * 365 * 86_400_000;
 
 export type BootstrapListener = {
-  /** Opens or closes the listener. @throws {ClusterError} unavailable if the port is in use. */
+  /**
+   * Opens or closes the listener.
+   * @throws {ClusterError} with code `unavailable` if the port is in use.
+   */
   setListening(isWanted: boolean): Promise<void>;
 };
 

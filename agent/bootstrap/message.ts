@@ -30,14 +30,19 @@ const responseSchema = z.object({
 /** A bootstrap request. `bootId` identifies one run of one agent, and `peersDigest` is the hash of its peer list. */
 export type BootstrapRequest = z.infer<typeof requestSchema>;
 /**
- * A bootstrap response. `state` is `fresh` (never in a cluster), `member` (a manager; includes the join tokens) or
- * `left` (was in a cluster and will not bootstrap again). `self` is the host's own entry in the peer list, if known.
+ * A bootstrap response. `self` is the responding host's own entry in the peer list, if known. `state` is one of:
+ * - `fresh`: the host has never been in a cluster.
+ * - `member`: the host is a manager. The response includes the join tokens.
+ * - `left`: the host has left its cluster and will not bootstrap again.
  */
 export type BootstrapResponse = z.infer<typeof responseSchema>;
 
 export type BootstrapKey = { readonly key: Uint8Array };
 
-/** Derives the message key. @throws {ClusterError} invalid-argument if the secret is too short or too long. */
+/**
+ * Derives the key for bootstrap messages from the shared secret.
+ * @throws {ClusterError} with code `invalid-argument` if the secret is too short or too long.
+ */
 export function deriveBootstrapKey(secret: string): BootstrapKey {
   const trimmed = secret.trim();
   if (trimmed.length < SECRET_LENGTH_MIN || trimmed.length > SECRET_LENGTH_MAX) {
@@ -60,14 +65,15 @@ export const sealResponse = (key: BootstrapKey, answer: BootstrapResponse) =>
   seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
 /**
  * Decrypts and validates a bootstrap request.
- * @throws {ClusterError} unauthenticated if the request was encrypted with another secret.
+ * @throws {ClusterError} with code `unauthenticated` if the request was encrypted with another secret.
  */
 export function openRequest(key: BootstrapKey, sealed: Uint8Array): BootstrapRequest {
   return parseMessage(requestSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
 /**
  * Decrypts and validates the response to the request `ask`.
- * @throws {ClusterError} unauthenticated if it was encrypted with another secret, or belongs to a different request.
+ * @throws {ClusterError} with code `unauthenticated` if the response was encrypted with another secret, or belongs to a
+ * different request.
  */
 export function openResponse(
   key: BootstrapKey,

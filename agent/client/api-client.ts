@@ -26,15 +26,19 @@ export type ClusterApi = {
   name: string;
   /**
    * Sends a request and returns the response, even if it has an HTTP error status.
-   * @throws {ClusterError} `unavailable` if the cluster cannot be reached.
+   * @throws {ClusterError} with code `unavailable` if the cluster cannot be reached.
    */
   call(path: string, options?: CallOptions): Promise<Response>;
   /**
    * Sends a request and parses the JSON response.
-   * @throws {ClusterError} `unavailable` if the cluster cannot be reached; `docker` for an HTTP error status.
+   * @throws {ClusterError} with code `unavailable` if the cluster cannot be reached, or `docker` if the response has an
+   * HTTP error status.
    */
   json(path: string, options?: CallOptions): Promise<unknown>;
-  /** Sends a POST and upgrades the connection to a raw byte stream. @throws {ClusterError} like `json`. */
+  /**
+   * Sends a POST and upgrades the connection to a raw byte stream.
+   * @throws {ClusterError} in the same cases as `json`.
+   */
   hijack(path: string, body?: unknown): Promise<net.Socket>;
 };
 
@@ -51,7 +55,7 @@ export type ApiClient = ClusterApi & {
 
 /**
  * Creates an API client for an endpoint.
- * @throws {ClusterError} `unavailable` if this machine cannot connect to the endpoint.
+ * @throws {ClusterError} with code `unavailable` if this machine cannot connect to the endpoint.
  */
 export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIMEOUT_MS): ApiClient {
   const target: Exclude<Target, SshTarget> =
@@ -137,7 +141,10 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
   };
 }
 
-/** Reads the whole body. @throws {ClusterError} unavailable if the connection breaks first. */
+/**
+ * Reads the whole response body.
+ * @throws {ClusterError} with code `unavailable` if the connection breaks first.
+ */
 export async function textOf(answer: Response): Promise<string> {
   try {
     return await answer.text();

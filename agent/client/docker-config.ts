@@ -25,7 +25,7 @@ export function goObject<Shape extends z.ZodRawShape>(shape: Shape) {
 
 /**
  * Reads a text file. Returns undefined if it does not exist.
- * @throws {ClusterError} `invalid-argument` if it cannot be read or decoded.
+ * @throws {ClusterError} with code `invalid-argument` if the file cannot be read or decoded.
  */
 export function readOptionalFile(path: string): string | undefined {
   let bytes: Buffer;

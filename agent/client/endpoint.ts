@@ -44,7 +44,7 @@ const LOCAL_SOCKETS: LocalSockets = {
   engines: [DEFAULT_ENGINE, "/var/run/docker.sock", "/run/docker-engine.sock"],
 };
 const DEFAULT_CONTEXT = "default";
-/** The Docker CLI uses this port with and without TLS. */
+/** The default TCP port. The Docker CLI uses it both with and without TLS. */
 const DEFAULT_PORT = 2_375;
 const TCP_ADDRESS = /^(?:tcp:\/\/)?(?:\[([\da-fA-F:.]+)\]|([\w.-]*))(?::(\d{1,5}))?\/?$/;
 
@@ -62,9 +62,9 @@ const contextSchema = goObject({
 type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
 
 /**
- * Resolves the endpoint without connecting to it. If the selected endpoint is invalid, this fails instead of falling
- * back to the local agent, so that a command never changes the wrong cluster.
- * @throws {ClusterError} `invalid-argument`
+ * Resolves the API endpoint without connecting to it. It never falls back to the local agent if the selected endpoint
+ * is invalid, because a command could then change the wrong cluster.
+ * @throws {ClusterError} with code `invalid-argument` if the selected endpoint is invalid.
  */
 export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
   for (const name of ["socket", "host", "context"] as const) {
@@ -79,8 +79,8 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
   if (target.type === "unix") {
     const isSame = (path: string) => realPath(path) === realPath(target.path);
     if (isSame(local.shoal)) return localShoal;
-    // The engine's socket was selected, so use this host's shoal socket instead, if it exists. It does not exist inside
-    // a container that mounts only docker.sock, where that socket serves the cluster API.
+    // The engine's socket was selected, so switch to this host's shoal socket if it exists. It is missing inside a
+    // container that mounts only docker.sock. There, docker.sock itself serves the cluster API.
     if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
   }
   return { target, selectedBy: selection.selectedBy };
@@ -164,7 +164,10 @@ function certificateDir(env: Env): string {
   return !existsSync(join(dir, "cert.pem")) && existsSync(join(home, "cert.pem")) ? home : dir;
 }
 
-/** The API accepts TCP connections only with mutual TLS, so a client certificate is always required. */
+/**
+ * Loads the client's TLS files. A client certificate is always required, because the API accepts TCP connections only
+ * with mutual TLS.
+ */
 function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }): TlsOptions {
   const read = (file: string) => {
     const text = readOptionalFile(join(dir, file));

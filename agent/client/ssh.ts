@@ -60,15 +60,19 @@ function argumentsOf({ host, user, port, path }: SshTarget): string[] {
 type SshConnection = {
   client: net.Socket;
   ssh: ChildProcess;
-  /** `idle`: between a complete response and the next request. `raw`: upgraded to a two-way byte stream. */
+  /**
+   * The connection is `idle` between a complete response and the next request. It is `raw` after an upgrade to a
+   * two-way byte stream.
+   */
   state: "asked" | "answering" | "idle" | "raw";
 };
 const NEXT_STATE = { open: "answering", done: "idle", raw: "raw", "endless-head": "raw" } as const;
 
 /**
- * Opens the local socket and returns its path. The socket and its ssh processes do not keep this process alive, and are
- * removed when it exits. Connection failures are returned as HTTP 503 responses with the reason.
- * @throws {ClusterError} unavailable if ssh is not installed.
+ * Opens a local socket that tunnels to the target over SSH, and returns its path. The socket and its ssh processes do
+ * not keep this process alive, and are removed when it exits. If a connection fails, the client gets an HTTP 503
+ * response with the reason.
+ * @throws {ClusterError} with code `unavailable` if ssh is not installed.
  */
 export function openSshSocket(target: SshTarget): string {
   const program = Bun.which("ssh", { PATH: process.env["PATH"] ?? "" });

@@ -21,8 +21,8 @@ export type DoctorRouter = {
   /** Checks all nodes, or the node named by `ref`. Runs on the leader. */
   examineAll(parts: { manager: Manager; rpc: ManagerRpc }, ref?: string): Promise<NetReport>;
   /**
-   * Asks the leader to check all nodes or the node `ref`. If that is not possible, checks only this node.
-   * @throws {ClusterError} `unavailable` if `ref` names another node and the leader cannot be reached.
+   * Asks the leader to check all nodes, or only the node `ref`. If the leader cannot be asked, checks only this node.
+   * @throws {ClusterError} with code `unavailable` if `ref` names another node and the leader cannot be reached.
    */
   examine(ref?: string): Promise<NetReport>;
 };
@@ -45,7 +45,7 @@ export function createDoctorRouter(ports: DoctorRouterDeps): DoctorRouter {
 
   /**
    * Checks only this node.
-   * @throws {ClusterError} unavailable if `ref` names another node.
+   * @throws {ClusterError} with code `unavailable` if `ref` names another node.
    */
   const examineOnlyHere = async (why: string, ref?: string) => {
     const name = hostname();

@@ -41,8 +41,8 @@ export function checkNode(facts: NodeFacts): NetFinding[] {
 }
 
 /**
- * Reports the status of the thread that configures overlay networking in the kernel: its errors, configuration entries
- * that it skipped, kernel state that it had to repair, and missing kernel features.
+ * Reports the status of the thread that configures overlay networking in the kernel. This covers errors, skipped
+ * configuration entries, repairs of kernel state, and missing kernel features.
  */
 export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
   if (mesh.type === "unknown") {
@@ -118,7 +118,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
   return findings;
 }
 
-/** Describes the firewall opening that the tunnel to this peer needs. */
+/** Describes the port that must be open in the firewall for the tunnel to this peer. */
 function requiredFirewallOpening(
   { translation, dataPathAddr }: PeerFact,
   from: string,

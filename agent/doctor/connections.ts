@@ -23,7 +23,10 @@ export function createConnectionCount(
   };
 }
 
-/** @throws {ClusterError} unavailable if the conntrack table cannot be read. */
+/**
+ * Counts the open connections to published ports.
+ * @throws {ClusterError} with code `unavailable` if the conntrack table cannot be read.
+ */
 async function countConnections(table: MeshTable): Promise<PortConnections[]> {
   const addresses = new Set(
     [...table.endpoints.values()].flatMap((endpoint) => endpoint.addresses.flatMap(bothOf)),

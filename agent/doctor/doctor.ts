@@ -101,7 +101,8 @@ type NodeResult = {
 
 /**
  * Checks all nodes, or the node named by `ref`. Runs on the leader.
- * @throws {ClusterError} not-found or invalid-argument for a bad `ref`, and any error of `read`.
+ * @throws {ClusterError} with code `not-found` or `invalid-argument` if `ref` does not identify one node. Errors from
+ * `read` are passed on.
  */
 export async function examineCluster(ports: ClusterDoctorDeps, ref?: string): Promise<NetReport> {
   const { nodes, cluster, leftOut } = await ports.read((view) => {

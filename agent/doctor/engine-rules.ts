@@ -41,8 +41,8 @@ export function parseBridges(response: unknown): EngineBridge[] {
 const ESTABLISHED = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
 
 /**
- * An expected iptables rule: its chain and its text. The text is only a prefix if the rest depends on the network's
- * options.
+ * An expected iptables rule: its chain and its text. If the end of the rule depends on the network's options, the text
+ * contains only the start.
  */
 type Expected = [chain: string, start: string];
 
@@ -68,10 +68,7 @@ function expectedRules({ device, isInternal }: EngineBridge, filter: string): Ex
   ];
 }
 
-/**
- * Returns the rules that the engine should have written for these bridge networks, but that `iptables -S` does not
- * list.
- */
+/** Returns the engine's iptables rules for these bridge networks that are missing from the `iptables -S` output. */
 export function findMissingRules(
   bridges: readonly EngineBridge[],
   { filter, natPrerouting }: RuleListings,
@@ -99,8 +96,8 @@ export function findMissingRules(
 }
 
 /**
- * Returns the rules that two consecutive checks both found missing. A rule that is missing only once is ignored,
- * because the engine may have been moving a jump or removing a network at that moment.
+ * Returns the rules that were missing in both of two consecutive checks. One check is not enough, because the engine
+ * may have been moving a jump rule or removing a network at that moment.
  */
 export function missingInBoth(first: EngineRulesFact, second: EngineRulesFact): EngineRulesFact {
   const missed = new Set(first.networks.flatMap(({ rules }) => rules));

@@ -23,8 +23,8 @@ export type PeerTarget = {
   /** Which side is behind NAT: this node (`here`), the peer (`there`) or both. */
   translation?: "here" | "there" | "both";
   /**
-   * True if tasks on other nodes see this node's address instead of the client's for connections to published ports.
-   * Only nodes with an index up to 4,095 can preserve client addresses.
+   * True if this node cannot preserve client addresses on published ports, because its index is above 4,095. Tasks on
+   * other nodes then see this node's address instead of the client's.
    */
   hidesClients?: true;
   /**
@@ -107,8 +107,10 @@ export type NodeFacts = {
   endpoints: (EndpointTarget & { tcp: TcpOutcome })[];
   ports: (PortTarget & { tcp: TcpOutcome })[];
   /**
-   * The results of three DNS queries per network: `unknown` for a nonexistent name, `own` for the gateway's PTR record,
-   * and `inside` for a service name, sent from a task's network namespace where possible.
+   * The results of three DNS queries per network:
+   * - `unknown`: a name that does not exist.
+   * - `own`: the gateway's PTR record.
+   * - `inside`: a service name, queried from a task's network namespace where possible.
    */
   dns: (DnsTarget & { unknown: DnsOutcome; own: DnsOutcome; inside?: DnsOutcome })[];
   /** The number of targets of each type that were not probed in this run. */
@@ -117,8 +119,8 @@ export type NodeFacts = {
   /** Sysctl values by path. Sysctls that the kernel lacks are absent. */
   settings: Record<string, number>;
   /**
-   * The `iptables -S` rules of the chains FORWARD and DOCKER-USER. Absent if they cannot be read. `isEngines` is true
-   * if Docker uses its nftables firewall backend, in which case these rules are irrelevant.
+   * The `iptables -S` rules of the FORWARD and DOCKER-USER chains. Absent if they cannot be read. `isEngines` is true
+   * if Docker uses its nftables firewall backend. These rules are then irrelevant.
    */
   firewall?: { forward: string[]; user: string[]; isEngines?: boolean };
   /**

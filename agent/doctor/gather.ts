@@ -65,8 +65,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const port = targets.published.has(UNUSED_PORT) ? UNUSED_PORT + 1 : UNUSED_PORT;
 
   /**
-   * The task list as reloaded from disk before probes are retried. A failed probe is not reported if this newer list no
-   * longer shows the task as ready.
+   * The task list, reloaded from disk before failed probes are retried. If a task is no longer ready in this list, its
+   * failed probe is not reported.
    */
   const second: { table?: Promise<MeshTable> } = {};
   const again = async () => {
@@ -114,8 +114,9 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
         const ask = (question: DnsQuestion) => probes.dns(target.gateway, question, DNS_TIMEOUT_MS);
         const [unknown, own] = await Promise.all([
           ask({ type: "A", name: unknownName }),
-          // Query the gateway's PTR record, because the DNS server hides service names from queries that do not come
-          // from an overlay address. An authoritative PTR answer still proves that the server knows the network.
+          // Look up the gateway's PTR record instead of a service name, because the DNS server resolves service names
+          // only for clients with an overlay address. An authoritative PTR answer is enough to prove that the server
+          // knows the network.
           ask({ type: "PTR", name: reverseLookupName(target.gateway) }),
         ]);
         const { task } = target;
@@ -173,8 +174,8 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
 }
 
 /**
- * Returns a function that awaits a promise until a shared deadline, and resolves to undefined if the deadline passes
- * first. Passing `spareMs` makes that call give up so many milliseconds earlier.
+ * Returns a function that awaits a promise until a deadline that all its calls share. The function resolves to
+ * undefined if the deadline passes first. Its optional `spareMs` argument moves the deadline earlier for that call.
  */
 function createDeadline(timeoutMs: number) {
   const endsAtMs = performance.now() + timeoutMs;

@@ -40,8 +40,8 @@ export type Targets = {
 };
 
 /**
- * Chooses the targets of one run from the cluster's network configuration. `devices` holds the names of this host's
- * network interfaces.
+ * Chooses the addresses and ports that one `shoal net doctor` run probes, from the cluster's network configuration.
+ * `devices` holds the names of this host's network interfaces.
  */
 export function chooseTargets(
   told: MeshTable,
@@ -52,7 +52,7 @@ export function chooseTargets(
   const all = [...told.peers.values()];
   const me = all.find((peer) => peer.nodeId === settings?.nodeId);
   const encryption = encryptionOf(told, me);
-  // If this node does not support encryption, leave out the encrypted networks, so that the problem is reported once
+  // If this node does not support encryption, skip the encrypted networks. The missing support is then reported once,
   // instead of once per task.
   const table = encryption?.lack === undefined ? told : withoutEncrypted(told);
   const hostnames = new Map(all.map((peer) => [peer.nodeId, peer.hostname || peer.nodeId]));
@@ -145,7 +145,10 @@ export function window<T>(list: readonly T[], max: number, turn: number): T[] {
   return [...list.slice(start), ...list.slice(0, start)].slice(0, max);
 }
 
-/** Returns the ready tasks of services that publish TCP ports, at the addresses that those ports forward to. */
+/**
+ * Returns the ready tasks of services that publish TCP ports. Each task is listed with the address to which the
+ * published ports forward.
+ */
 function endpointTargets(table: MeshTable, nameOf: (nodeId: string) => string): EndpointTarget[] {
   const networkById = new Map([...table.networks.values()].map((one) => [one.id, one]));
   const targets: EndpointTarget[] = [];

@@ -9,8 +9,8 @@ import { fetchEngine } from "./transport.ts";
 export const ENGINE_API_TESTED = "1.51";
 
 /**
- * How long the negotiated version is cached. The time is too short for the engine to restart with a different version
- * unnoticed.
+ * How long the negotiated API version is cached. The time is short, so that the cache expires before the engine can
+ * restart with a different version.
  */
 const CACHE_MS = 1_000;
 const PING_TIMEOUT_MS = 10_000;
@@ -29,8 +29,8 @@ export function isOlder(version: string, other: string): boolean {
 }
 
 /**
- * Returns the version prefix for request paths, such as `/v1.41`, or "" if the engine reports no version.
- * @throws {ClusterError} unavailable when the engine does not respond.
+ * Returns the version prefix for request paths, such as `/v1.41`. Returns "" if the engine reports no version.
+ * @throws {ClusterError} with code `unavailable` if the engine does not respond.
  */
 export function apiPrefix(socketPath: string): Promise<string> {
   const last = cache.get(socketPath);

@@ -38,7 +38,7 @@ export type Engine = {
   request(path: string, request?: EngineRequest): Promise<Response>;
   /**
    * Sends a GET request and parses the JSON response.
-   * @throws {ClusterError} docker for any status other than 200.
+   * @throws {ClusterError} with code `docker` for any status other than 200.
    */
   getJson(path: string, request?: EngineRequest): Promise<unknown>;
   /** Returns the cached response to GET /version. */
@@ -97,7 +97,7 @@ export function createEngine(socketPath: string, nowMs: () => UnixMs = () => Dat
 
 /**
  * Inspects a container. Returns undefined if the engine rejects the request, as it does for a removed container.
- * @throws {ClusterError} unavailable when the engine cannot be reached.
+ * @throws {ClusterError} with code `unavailable` if the engine cannot be reached.
  */
 export async function inspectIfPresent<T>(
   engine: Pick<Engine, "getJson">,

@@ -1,6 +1,7 @@
 /**
- * Configures dockerode with version negotiation, timeouts and error mapping. dockerode is slow to load and uses much
- * memory, so nothing that the main thread loads at startup may import this file (test/agent/loading.test.ts).
+ * Configures dockerode with version negotiation, timeouts and error mapping. Do not import this file from code that the
+ * main thread loads at startup, because dockerode is slow to load and uses a lot of memory. test/agent/loading.test.ts
+ * checks this.
  */
 import Dockerode from "dockerode";
 import { ClusterError } from "../../core/errors.ts";
@@ -61,7 +62,7 @@ export function asBody<T>(body: object, query: Record<string, string> = {}): T {
 
 /**
  * Runs a dockerode call with a timeout. `action`, such as "start container", appears in error messages.
- * @throws {ClusterError} unavailable or docker, as described in errors.ts.
+ * @throws {ClusterError} with code `unavailable` or `docker`, as described in errors.ts.
  */
 export async function call<T>(
   action: string,
@@ -97,8 +98,8 @@ export async function call<T>(
 }
 
 /**
- * Converts the error of a failed image pull to a ClusterError. Unlike for other calls, status 503 here means that the
- * registry is unavailable, not the engine.
+ * Converts the error of a failed image pull to a ClusterError. For a pull, status 503 means that the registry is
+ * unavailable. For all other calls, it means that the engine is unavailable.
  */
 export function pullError(error: unknown): ClusterError {
   const { statusCode } = error as ModemError;

@@ -46,7 +46,7 @@ export async function firewallProblem(
 
 /**
  * Checks the engine's firewall backend before this host creates or joins a cluster.
- * @throws {ClusterError} failed-precondition
+ * @throws {ClusterError} with code `failed-precondition` if the check fails.
  */
 export async function checkEngineFirewall(engineSocket: string): Promise<void> {
   let info: unknown;

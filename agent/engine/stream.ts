@@ -17,7 +17,7 @@ export type EngineStream = {
   contentType: string | undefined;
   /**
    * Returns the next chunk, or undefined at the end of the stream.
-   * @throws {ClusterError} unavailable when the connection breaks or no data arrives for `idleMs`.
+   * @throws {ClusterError} with code `unavailable` if the connection breaks or no data arrives for `idleMs`.
    */
   read(idleMs?: number): Promise<Uint8Array | undefined>;
   close(): void;
@@ -37,7 +37,10 @@ export type EngineStreamOptions = {
   timeoutMs: number;
 };
 
-/** @throws {ClusterError} unavailable when the engine cannot be reached or does not respond in time. */
+/**
+ * Sends a request to the engine and returns its response as a stream.
+ * @throws {ClusterError} with code `unavailable` if the engine cannot be reached or does not respond in time.
+ */
 export async function openEngineStream(options: EngineStreamOptions): Promise<EngineStream> {
   const { socketPath, timeoutMs } = options;
   const target = `${options.isProxied ? "" : await apiPrefix(socketPath)}${options.target}`;

@@ -19,8 +19,8 @@ const VALUE_LENGTH_MAX = 200;
 /** At most one task failure per service is logged in this period. The next entry reports how many were skipped. */
 const FAILURES_PERIOD_MS = 60_000;
 /**
- * How many already-logged task IDs are remembered. A task is still updated after it has failed, and must not be logged
- * again.
+ * The maximum number of failed task IDs to remember. They are remembered because a failed task can be updated again,
+ * and its failure must be logged only once.
  */
 const TOLD_MAX = 10_000;
 
@@ -53,8 +53,8 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   });
   if (type === "stack") return entry(`revision ${attributes["revision"]}`);
   if (news.length > 0) return entry(news.join(", "));
-  // Use a generic entry for any other change made by a user. Services are skipped, because `createEntryBuilder` logs
-  // their spec changes in detail. A role change gets its own entry later, when the node's certificate has the new role.
+  // Log any other change by a user as "settings changed". Skip services, because `createEntryBuilder` logs their spec
+  // changes in detail. A role change is logged separately, once the node's certificate has the new role.
   return by === undefined || type === "service" ? undefined : entry("settings changed");
 }
 
@@ -76,8 +76,8 @@ function factsOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
 }
 
 /**
- * Returns a function that creates entries for service spec changes and for failed or locally restarted tasks.
- * `hostname` looks up a node's name.
+ * Returns a function that creates event log entries. It handles service spec changes, failed tasks, and tasks that a
+ * node restarted by itself. `hostname` looks up a node's name.
  */
 export function createEntryBuilder(
   hostname: (nodeId: NodeId) => string | undefined = () => undefined,
@@ -170,8 +170,8 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
       updateStatus?.state.startsWith("rollback") ? "rolled back to the previous spec" : "updated",
     );
   }
-  // Fill in the API's default values on both sides. Clients send those defaults back, and they must not show up as
-  // changes.
+  // Fill in the API's default values in both the old and the new spec. Clients send these defaults back in updates, and
+  // that must not be reported as a change.
   const fields = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec)).filter(
     ({ path }) => !OWN_FIELDS.test(path),
   );

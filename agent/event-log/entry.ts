@@ -13,13 +13,16 @@ export type EventLogEntry = {
   /** Description, such as `image nginx:1 → nginx:2`. */
   text: string;
   /**
-   * A service's or node's attributes (`image`, `replicas`, `state`, ...) before (`was`) and after (`is`) the change.
-   * `was` is absent for a creation and `is` for a removal. Both are absent for other object types and in entries
-   * written by older versions.
+   * The attributes of a service or node, such as `image`, `replicas` and `state`. `was` holds the values before the
+   * change, and is absent for a creation. `is` holds the values after the change, and is absent for a removal. Other
+   * object types and entries from older versions have neither field.
    */
   was?: Facts;
   is?: Facts;
-  /** The object's stack, or empty for none. Absent for nodes and in entries of older versions. */
+  /**
+   * The name of the object's stack, or empty if it is in no stack. Absent for nodes, and in entries written by older
+   * versions.
+   */
   stack?: string;
   /** The actor: the name in a client certificate, or a user on the manager's host. */
   by?: string;

@@ -22,7 +22,7 @@ import { createMoveAggregator } from "./moves.ts";
 const FILE_BYTES_MAX = 2 * 1024 * 1024;
 const AGE_MS_MAX = 90 * 86_400_000;
 const WRITE_DELAY_MS = 500;
-/** How long an aggregated entry stays in memory, collecting updates, before it is written. */
+/** How long an event log entry stays in memory before it is written, so that related events can be merged into it. */
 const AGGREGATE_MS = 70_000;
 const AGGREGATED_MAX = 1_000;
 /** Lines to decrypt before yielding to the event loop. */

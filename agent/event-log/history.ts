@@ -81,17 +81,19 @@ export function objectsAt(
 }
 
 /**
- * Returns true if the entry records a task failure. The other task entries are audit entries, which have `by`, and
- * rescheduling entries, which have `counts`.
+ * Returns true if the entry records a task failure. Two other kinds of task entry are excluded: audit entries (with
+ * `by`) and rescheduling entries (with `counts`).
  */
 function isFailure({ type, by, counts }: EventLogEntry): boolean {
   return type === "task" && by === undefined && counts === undefined;
 }
 
 /**
- * Returns true if the object existed at the requested time. `before` and `after` are its log entries on either side of
- * that time. The first creation or removal after that time decides; failing that, the last one before it; failing that,
- * whether the object exists now (`isHere`).
+ * Returns true if the object existed at the requested time. `before` and `after` are its event log entries on either
+ * side of that time. The first available evidence decides:
+ * 1. The first creation or removal in `after`.
+ * 2. The last creation or removal in `before`.
+ * 3. Whether the object exists now (`isHere`).
  */
 function existedAt(
   before: readonly EventLogEntry[],
@@ -107,9 +109,9 @@ function existedAt(
 }
 
 /**
- * Returns the object's attributes at the requested time. They come from the old values (`was`) of the first entry after
- * that time or, if it has none, from the new values (`is`) of an earlier entry. Without a later entry, the current
- * attributes apply.
+ * Returns the object's attributes as they were at the requested time. If no event log entry follows that time, these
+ * are the current attributes. Otherwise they are the old values (`was`) of the first later entry. If that entry has no
+ * old values, the new values (`is`) of an earlier entry are used.
  */
 function factsThen(
   before: readonly EventLogEntry[],

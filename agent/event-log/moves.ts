@@ -1,6 +1,6 @@
 /**
- * Logs tasks that were rescheduled to another host, aggregated into one entry per service and reason. Every manager
- * produces the same entries, however the changes are batched.
+ * Logs tasks that were rescheduled to another host, with one event log entry per service and reason. The entries do not
+ * depend on how state changes are batched, so every manager produces the same entries.
  */
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";

@@ -63,7 +63,7 @@ export function runTemplate(
 /**
  * Parses a template without executing it, and checks that the struct fields it refers to exist in `data`. Map keys,
  * such as label names, are not checked.
- * @throws {TemplateError}
+ * @throws {TemplateError} if the template is invalid.
  */
 export function checkTemplate(text: string, data: Struct, own: CustomFunctions = {}): Template {
   const template = parseTemplate(text, new Set([...FUNCTION_NAMES, ...Object.keys(own)]));

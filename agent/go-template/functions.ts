@@ -98,7 +98,7 @@ function sliceText([value, ...bounds]: readonly Value[]): Value {
   return new TextDecoder().decode(bytes.slice(from, to));
 }
 
-/** Source: text/template JSEscapeString. */
+/** Escapes text for use in JavaScript. Source: Go text/template, JSEscapeString. */
 function escapeForJs(text: string): string {
   const hex = (c: string) => c.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0");
   return text.replaceAll(/["'\\]|[\p{Cc}<>&=]/gu, (c) => {

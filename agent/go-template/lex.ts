@@ -154,7 +154,7 @@ function unquote(text: string): string | undefined {
   return isValid ? result : undefined;
 }
 
-/** Returns the code point of a character constant, or undefined unless the text is exactly one character. */
+/** Returns the code point of a character constant. Returns undefined if the text is not exactly one character. */
 function codeOf(text: string | undefined): bigint | undefined {
   const [first, ...more] = text ?? "";
   const code = first?.codePointAt(0);

@@ -45,7 +45,7 @@ const DEPTH_MAX = 100;
 
 /**
  * Parses a template that may call the given functions.
- * @throws {TemplateError}
+ * @throws {TemplateError} if the template is invalid.
  */
 export function parseTemplate(text: string, functions: ReadonlySet<string>): Template {
   const parser = new Parser(lexTemplate(text), functions);
@@ -66,8 +66,8 @@ class Parser {
   #depth = 0;
   #rangeDepth = 0;
   /**
-   * The number of enclosing `with` and `range` blocks, in which `.` is no longer the root data. Infinity inside a
-   * `define` block, where `$` is not the root data either.
+   * The number of enclosing `with` and `range` blocks. Inside them, `.` is not the root data. The value is Infinity
+   * inside a `define` block, where neither `.` nor `$` is the root data.
    */
   #otherDot = 0;
 

@@ -31,8 +31,8 @@ export function localInterfaces(): Interfaces {
 }
 
 /**
- * Returns the host's IPv4 and IPv6 addresses that other nodes may see as a source address, sorted. Container network
- * gateways and link-local addresses are excluded.
+ * Returns this host's IPv4 and IPv6 addresses, sorted. Other nodes may see any of them as the source of a connection.
+ * Container network gateways and link-local addresses are excluded.
  */
 export function localAddresses(
   interfaces: ReturnType<typeof networkInterfaces> = networkInterfaces(),
@@ -133,8 +133,8 @@ function resolveHost(host: string, field: string, interfaces: Interfaces): strin
 }
 
 /**
- * Returns the host's only address, or `preferred` if that is one of its addresses.
- * @throws {ClusterError} invalid-argument with Docker's text if the host has no address or several.
+ * Returns `preferred` if it is one of the host's addresses, or else the host's only address.
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if the host has no address or several.
  */
 function onlyAddress(interfaces: Interfaces, preferred?: string): string {
   const all = Object.entries(interfaces).flatMap(([name, list]) =>
@@ -168,8 +168,8 @@ export type NodeAddresses = {
 };
 
 /**
- * Returns the source address of the route to the first routable address in `remotes`, without sending a packet. On a
- * host with two uplinks or a VPN, this is the address that the cluster sees.
+ * Returns the local address that this host would use to reach `remotes`. It uses the first remote that has a route, and
+ * sends no packet. On a host with two uplinks or a VPN, this is the address that the cluster sees.
  */
 export async function addressTowards(remotes: readonly string[]): Promise<string | undefined> {
   for (const remote of remotes) {

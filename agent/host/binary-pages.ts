@@ -10,8 +10,8 @@ import { readFileSync, readlinkSync } from "node:fs";
 
 const MADV_DONTNEED = 4;
 /**
- * The delay before the binary's pages are first released, when startup is over. Later releases are infrequent, because
- * each takes a few milliseconds.
+ * The delay before the binary's memory pages are released for the first time. Startup has finished by then. Later
+ * releases are infrequent, because each takes a few milliseconds.
  */
 const FIRST_AFTER_MS = 15_000;
 const PERIOD_MS = 300_000;

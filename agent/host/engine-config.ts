@@ -50,7 +50,10 @@ export function readEngineConfig(engineSocket: string): EngineConfig {
   return parseEngineConfig(args, fileText);
 }
 
-/** Returns false for an engine that runs with `--iptables=false`, and for one whose process is not found. */
+/**
+ * Reports whether Docker Engine manages iptables rules. Returns false if dockerd runs with `--iptables=false`, or if
+ * its process is not found.
+ */
 export function engineUsesIptables(engineSocket: string): boolean {
   const { args, fileText } = readSources(engineSocket);
   if (!args[0]) return false;
@@ -69,8 +72,8 @@ function readSources(engineSocket: string): { args: string[]; fileText: string }
 }
 
 /**
- * Combines dockerd's arguments with the text of its configuration file. They cannot conflict, because dockerd refuses
- * to start if a setting is in both.
+ * Merges the settings from dockerd's command line and from its configuration file. The two cannot conflict, because
+ * dockerd refuses to start if a setting is in both.
  */
 export function parseEngineConfig(args: readonly string[], fileText: string): EngineConfig {
   const file = fileSchema.safeParse(jsonOrEmpty(fileText)).data ?? fileSchema.parse({});
@@ -142,8 +145,8 @@ export function readOrEmpty(path: string): string {
 }
 
 /**
- * Parses dockerd's configuration file. Returns an empty object if the file is missing, or was broken by an edit after
- * the engine started.
+ * Parses dockerd's configuration file. Returns an empty object if the file is missing or invalid. It can be invalid if
+ * it was edited after the engine started.
  */
 function jsonOrEmpty(text: string): unknown {
   try {

@@ -4,12 +4,12 @@ import { type EngineConfig, readEngineConfig, readOrEmpty } from "./engine-confi
 export type EngineDns = EngineConfig["dns"];
 
 const HOST_FILE = "/etc/resolv.conf";
-/** The engine reads this file instead of /etc/resolv.conf if the latter lists only systemd-resolved's stub resolver. */
+/** The resolv.conf that the engine uses if /etc/resolv.conf lists only systemd-resolved's stub resolver. */
 const RESOLVED_FILE = "/run/systemd/resolve/resolv.conf";
 
 /**
- * Reads the engine's default DNS settings. `servers` is empty unless dockerd is configured with `dns` or `resolv-conf`,
- * because net/dns/upstream.ts reads the host's own DNS servers.
+ * Reads the engine's default DNS settings. `servers` is empty unless dockerd is configured with `dns` or `resolv-conf`.
+ * The host's own DNS servers are not included, because net/dns/upstream.ts reads those.
  */
 export function readEngineDns(engineSocket: string): EngineDns {
   return resolveEngineDns(readEngineConfig(engineSocket), readOrEmpty);
@@ -28,7 +28,7 @@ export function resolveEngineDns(
   return withDefaults(dns, servers.join() === "127.0.0.53" ? read(RESOLVED_FILE) : text);
 }
 
-/** If dockerd sets no search domains or no options, takes them from the text of the host's resolv.conf. */
+/** Fills in the search domains and options that dockerd does not set, using the text of the host's resolv.conf. */
 function withDefaults({ servers, search, options }: EngineDns, resolvConf: string): EngineDns {
   // The last `search` line wins, whereas `options` lines accumulate. Source: resolv.conf(5).
   const domains = search.length > 0 ? search : (linesOf(resolvConf, "search").at(-1) ?? []);

@@ -5,8 +5,8 @@ export const TASK_ID_LABEL = "shoal.task.id";
 /** The cluster's ID. Containers of another cluster are never touched. */
 export const CLUSTER_ID_LABEL = "shoal.cluster.id";
 /**
- * Marks an engine network as this node's instance of a swarm-scoped network with a local driver, such as macvlan. The
- * value is the name of the config-only network that it was created from, or empty.
+ * Marks a Docker network as this node's instance of a cluster network that uses a local driver, such as macvlan. The
+ * label's value names the config-only network that the instance was created from. It is empty if there is none.
  */
 export const LOCAL_CONFIG_LABEL = "shoal.network.config-from";
 /** Swarm's label for the task name. shoal manages a container only while the container still has this name. */

@@ -57,8 +57,9 @@ export function createLogger(level: string): Logger {
 }
 
 /**
- * Returns true if standard error is connected to journald. JOURNAL_STREAM is inherited even if standard error is
- * redirected, so its device and inode are compared with those of standard error. Source: systemd.exec(5).
+ * Returns true if standard error is connected to journald. It compares the device and inode in JOURNAL_STREAM with
+ * those of standard error. The variable's presence alone proves nothing, because it is inherited even if standard error
+ * is redirected. Source: systemd.exec(5).
  */
 function isStderrJournald(): boolean {
   const stream = process.env["JOURNAL_STREAM"];

@@ -4,8 +4,8 @@
  */
 
 /**
- * The longest time that an allocation waits for the previous one. After that, both may pick the same value, and one of
- * them must be retried.
+ * The longest time that an address or subnet allocation waits in the queue for the previous allocation. After that the
+ * two run concurrently. They may then pick the same value, in which case one must be retried.
  */
 const WAIT_MS_MAX = 2_000;
 

@@ -8,7 +8,10 @@ import { ClusterError } from "../../core/errors.ts";
  */
 export const WHOLE_TEXT = "\0";
 
-/** @throws {ClusterError} invalid-argument naming the first invalid field. */
+/**
+ * Parses `value` with the schema.
+ * @throws {ClusterError} with code `invalid-argument` if it does not match. The message names the first invalid field.
+ */
 export function checkShape<T extends z.ZodType>(value: unknown, schema: T): z.output<T> {
   const result = schema.safeParse(value);
   if (result.success) return result.data;

@@ -21,7 +21,8 @@ export type SpawnWorker = (name: WorkerName) => Worker;
 export type WorkerClient<I, A, O> = {
   /**
    * Sends a request to the worker thread and returns its response.
-   * @throws {ClusterError} the worker's own error; `unavailable` if the thread exits first; `deadline` on timeout.
+   * @throws {ClusterError} if the worker returns an error. The code is `unavailable` if the thread exits first, and
+   * `deadline` on timeout.
    */
   request(input: I, options?: { port?: MessagePort; timeoutMs?: number }): Promise<A>;
   notify(input: I): void;

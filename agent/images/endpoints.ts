@@ -20,7 +20,7 @@ export type Endpoint = {
   isMirror: boolean;
   /**
    * Returns the HTTP proxy to use for the URL, or undefined for a direct connection.
-   * @throws {ClusterError} failed-precondition if the proxy requires credentials.
+   * @throws {ClusterError} with code `failed-precondition` if the proxy requires credentials.
    */
   proxyFor(url: URL): string | undefined;
 };
@@ -47,7 +47,7 @@ const SYSTEM_ROOTS = [
 
 /**
  * Returns the registry's endpoints in the order in which to try them.
- * @throws {ClusterError} unavailable or docker if the engine request fails.
+ * @throws {ClusterError} with code `unavailable` or `docker` if the request to the engine fails.
  */
 export async function endpointsOf(
   engine: Pick<Engine, "getJson">,

@@ -12,8 +12,8 @@ export type EngineImages = {
   /** Returns whether the reference already resolves to this digest in the engine. */
   has(reference: string, digest: string): Promise<boolean>;
   /**
-   * Makes the engine pull `name@digest`.
-   * @throws {ClusterError} docker or unavailable; the abort reason if the signal fires.
+   * Makes the engine pull `name@digest`. If the signal fires, rejects with the abort reason.
+   * @throws {ClusterError} with code `docker` if the pull fails, or `unavailable` if the engine is unreachable.
    */
   pull(name: string, digest: string, signal: AbortSignal): Promise<void>;
   /** Removes the reference, and the image too if it has no other name. Never rejects. */
@@ -72,7 +72,7 @@ export function createEngineImages(
 
 /**
  * Consumes the engine's pull progress stream.
- * @throws {ClusterError} docker with the engine's message if the pull fails.
+ * @throws {ClusterError} with code `docker` and the engine's message if the pull fails.
  */
 async function readLines(answer: Response): Promise<void> {
   const decoder = new TextDecoder();

@@ -7,7 +7,8 @@ export type ProxySettings = { HttpProxy?: string; HttpsProxy?: string; NoProxy?:
 
 /**
  * Returns the proxy URL, or undefined for a direct connection.
- * @throws {ClusterError} failed-precondition if the proxy requires credentials, which the engine does not reveal.
+ * @throws {ClusterError} with code `failed-precondition` if the proxy requires credentials, because the engine does not
+ * reveal them.
  */
 export function proxyFor(url: URL, settings: ProxySettings): string | undefined {
   const proxy = url.protocol === "https:" ? settings.HttpsProxy : settings.HttpProxy;

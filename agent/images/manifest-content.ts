@@ -1,7 +1,7 @@
 /**
- * Supplies the content of one image to the temporary local registry (loopback-registry.ts): the unchanged manifests
- * from the real registry, and the layers they list. The engine picks its own platform from a manifest list, so other
- * platforms' layers are never fetched.
+ * Supplies one image to the temporary local registry (loopback-registry.ts). It serves the real registry's manifests
+ * unchanged, and the layers that they list. Layers for other platforms are never fetched, because the engine requests
+ * only its own platform.
  */
 import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
 import type { Content } from "./loopback-registry.ts";

@@ -16,13 +16,13 @@ export type Manifest = { bytes: Uint8Array; type: string; digest: string };
 export type Registry = {
   /**
    * Fetches a manifest by tag or digest.
-   * @throws {ClusterError} unavailable if a retry may succeed; other codes are permanent.
+   * @throws {ClusterError} with code `unavailable` if a retry may succeed. Any other code means a permanent failure.
    */
   manifest(version: string): Promise<Manifest>;
   /**
-   * Streams a layer from offset `at`. `from` is the actual offset, which is 0 if the registry does not support ranges.
-   * The stream fails if it stalls.
-   * @throws {ClusterError} as `manifest`.
+   * Streams a layer from offset `at`. The returned `from` is the actual offset, which is 0 if the registry does not
+   * support ranges. The stream fails if it stalls.
+   * @throws {ClusterError} in the same cases as `manifest`.
    */
   layer(
     digest: string,
@@ -176,7 +176,7 @@ async function send(endpoint: Endpoint, first: URL, asked: RegistryRequest): Pro
 
 /**
  * Sends one request and resolves when the response headers arrive.
- * @throws {ClusterError} unavailable if the connection fails or times out.
+ * @throws {ClusterError} with code `unavailable` if the connection fails or times out.
  */
 async function fetchHead(
   endpoint: Endpoint,
@@ -206,8 +206,8 @@ async function fetchHead(
     });
   } catch (cause) {
     const reason = late.signal.aborted ? "request timed out" : reasonOf(cause);
-    // A registry address such as localhost:5000 may work only on another host. Fail without retries, so that the next
-    // host of the site is asked for the layer at once.
+    // A registry address such as localhost:5000 may work only on another host. Fail without retries, so that the layer
+    // is requested from the next host on this LAN at once.
     if (isLoopback(url) && isRefused(cause)) {
       throw new ClusterError("failed-precondition", `${url.host}: ${reason}`, { cause });
     }
@@ -271,7 +271,10 @@ function parseChallenge(header: string): Challenge {
   return { scheme, fields: Object.fromEntries(fields) as Record<string, string> };
 }
 
-/** Returns the Authorization header that satisfies the registry's challenge. @throws {ClusterError} */
+/**
+ * Returns the Authorization header that satisfies the registry's challenge.
+ * @throws {ClusterError} if authentication fails.
+ */
 async function authorize(
   endpoint: Endpoint,
   { scheme, fields }: Challenge,

@@ -192,8 +192,8 @@ type LayerServerDeps = Pick<SiteImagesDeps, "identity" | "log"> & {
 };
 
 /**
- * Creates the server from which the other hosts of the site fetch image layers. It listens on this node's overlay
- * (mesh) address.
+ * Creates the server that shares image layers with the other nodes that have the same `shoal.site` label. It listens on
+ * this node's overlay (mesh) address.
  */
 function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
   let running: { server: RpcServer; address: string; certificatePem: string } | undefined;
@@ -235,8 +235,8 @@ function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
       hasFailed = false;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      // Do not log the first failure. It is expected, because this node's overlay (mesh) address is assigned shortly
-      // after startup.
+      // Do not log the first failure. It is expected, because this node gets its overlay address only shortly after
+      // startup.
       if (hasFailed)
         log.warn(
           { err: error.message },

@@ -1,10 +1,10 @@
 /**
- * Reads an image layer from whichever host of the site (hosts that share a WAN link) is responsible for downloading it.
- * Rendezvous hashing orders the hosts for each layer, and the first responsive host is used, so all hosts choose the
- * same one without coordination.
+ * Reads an image layer from the host that downloads it for the whole site (a group of hosts that share a WAN link).
+ * Rendezvous hashing ranks the hosts for each layer, and the first host that responds is used. All hosts therefore
+ * choose the same one without coordination.
  *
- * The reader waits for a host whose download is queued, whose agent is restarting, or that is affected by a site-wide
- * WAN outage. It skips a host that makes no progress while the registry is reachable from here.
+ * The reader waits for that host if its download is queued, its agent is restarting, or the whole site has lost its WAN
+ * link. The reader skips a host that makes no progress although this node can reach the registry.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
@@ -28,8 +28,8 @@ const SKIP_HOST_MS = 120_000;
 /** After this long without data, this host checks whether it can reach the registry itself. */
 const PROBE_REGISTRY_AFTER_MS = 45_000;
 /**
- * A host that delivers no layer data is skipped once this host has reached the registry itself this many times in a
- * row.
+ * How many times in a row this host must reach the registry directly before it gives up on a peer that sends no layer
+ * data.
  */
 const REGISTRY_PROBES_MAX = 3;
 /** After this long without data, give up on the shared cache and let the engine pull the image directly. */

@@ -21,16 +21,22 @@ import { createResume, type RequestedTask } from "./resume.ts";
 export const WINDOW_BYTES = 128 * 1024;
 export const TOTAL_WINDOW_BYTES = 8 * 1024 * 1024;
 const WINDOW_BYTES_MIN = 8 * 1024;
-/** After the cluster state changes, the log waits this long before it looks for new tasks to include. */
+/**
+ * After the cluster state changes, a followed log stream waits this long before it checks for new tasks whose logs to
+ * include.
+ */
 const REFRESH_MS = 200;
 
 export type LogDeps = {
   /**
-   * Prepares the connections over which one request reads the nodes' logs.
-   * @throws {ClusterError} `unavailable` if there is no leader or this node is not a manager.
+   * Prepares the node connections that one log request will use.
+   * @throws {ClusterError} with code `unavailable` if there is no leader or this node is not a manager.
    */
   link(): Promise<LogLink>;
-  /** Reads this manager's local state. @throws {ClusterError} unavailable if the node is no longer a manager. */
+  /**
+   * Reads this manager's local state.
+   * @throws {ClusterError} with code `unavailable` if the node is no longer a manager.
+   */
   readLocal<T>(read: (view: ClusterView) => T): T;
   /** Calls `handler` when tasks or services may have changed. Returns a function that unsubscribes. */
   onTasksChanged(handler: () => void): () => void;
@@ -55,8 +61,8 @@ export type LogCollection = {
 };
 
 /**
- * Starts collecting a log.
- * @throws {ClusterError} unavailable if the cluster has no leader.
+ * Starts collecting a service's or task's log.
+ * @throws {ClusterError} with code `unavailable` if the cluster has no leader.
  */
 export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<LogCollection> {
   const link = await ports.link();
@@ -108,7 +114,7 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
     });
   };
 
-  /** Adds the tasks that have started since the last call. */
+  /** Starts collecting the logs of tasks that have started since the last call. */
   const takeTasks = (isFirstTime: boolean) => {
     const tasks = readLocal((view) => selectTasks(view, wish)) ?? [];
     const { byNode, unplaced } = startedTasks(
@@ -140,7 +146,7 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
     }, REFRESH_MS);
   };
 
-  /** Returns whether a followed log can produce no more lines. */
+  /** Returns true if no more log lines can arrive, so that following the log can stop. */
   const isOver = () =>
     [...nodes.values()].every((node) => node.isIdle()) &&
     (readLocal((view) => hasEnded(view, wish, known)) ?? true);
@@ -213,8 +219,8 @@ function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task
 }
 
 /**
- * Returns true if a followed log will get no new tasks: the service or task was removed, or the task has exited and its
- * log has already been requested from its node (`known`).
+ * Returns true if a followed log will get no new tasks. This is the case if the service or task was removed. It is also
+ * the case if the task has exited and is in `known`, the set of tasks whose logs were already requested.
  */
 function hasEnded(
   view: ClusterView,
@@ -229,8 +235,8 @@ function hasEnded(
 }
 
 /**
- * Groups the tasks that have or had a container by their node. The tasks that are not scheduled yet are returned in
- * `unplaced`.
+ * Groups tasks by node, including only those that have or had a container. Tasks that are not scheduled yet are
+ * returned in `unplaced`.
  */
 function startedTasks(tasks: readonly Task[], past: Pick<LogRequest, "tail" | "since">) {
   const byNode = new Map<string, RequestedTask[]>();

@@ -26,14 +26,18 @@ export type ContainerLogOptions = {
 };
 
 export type ContainerLog = {
-  /** Returns the next non-empty batch, or undefined at the end. @throws {ClusterError} unavailable, docker */
+  /**
+   * Returns the next non-empty batch of log records, or undefined at the end of the log.
+   * @throws {ClusterError} with code `unavailable` or `docker` if the log cannot be read.
+   */
   next(): Promise<LogRecord[] | undefined>;
   close(): void;
 };
 
 /**
  * Opens the container's log. Returns undefined if the container does not exist.
- * @throws {ClusterError} unavailable; docker with the engine's message, for example for an unreadable log driver.
+ * @throws {ClusterError} with code `unavailable` if the engine is unreachable, or `docker` if it returns an error. The
+ * latter happens, for example, if the log driver does not support reading.
  */
 export async function openContainerLog(
   options: ContainerLogOptions,
@@ -143,8 +147,9 @@ export function createLineSplitter(number: number, hasDetails = false): Splitter
 }
 
 /**
- * Finds where the first chunk of a long line ends, by searching for the timestamp prefix that the engine repeats before
- * each chunk. The chunk size is not fixed, because the engine replaces multi-byte characters that it splits.
+ * Finds the end of the first chunk of a long log line. The engine repeats the timestamp prefix before each chunk, so
+ * this function searches for that prefix. The chunk size varies, because the engine replaces any multi-byte character
+ * that it splits.
  */
 function firstChunkEnd(line: Buffer, hasDetails: boolean): number {
   if (line.length <= CHUNK_BYTES) return line.length;

@@ -61,12 +61,15 @@ export type RelayClientDeps = {
 };
 
 /**
- * Connects to the leader's log relay for one log request. It connects on first use, and reconnects if the connection is
- * lost or the leader changes. Each request has its own connection, so that logs do not delay Raft messages and the
- * streams end when the request does.
+ * Creates a client of the leader's log relay for one log request. The client connects on first use, and reconnects if
+ * the connection is lost or the leader changes. Each request has its own connection, so that logs do not delay Raft
+ * messages and the streams close with the request.
  */
 export function createRelayClient(deps: RelayClientDeps): {
-  /** @throws {ClusterError} unavailable or deadline if there is no reachable leader. */
+  /**
+   * Returns a function that opens log streams through the leader.
+   * @throws {ClusterError} with code `unavailable` or `deadline` if no leader is reachable.
+   */
   opener(): Promise<LogOpener>;
   close(): void;
 } {

@@ -28,9 +28,9 @@ export type LogLinkDeps = RelayClientDeps & {
 };
 
 /**
- * Waits until the cluster has a leader, because only the leader can contact the nodes, and returns the means to open
- * log streams.
- * @throws {ClusterError} `unavailable` if no leader is elected in time.
+ * Returns the functions that open log streams to nodes. First waits until the cluster has a leader, because only the
+ * leader can contact the nodes.
+ * @throws {ClusterError} with code `unavailable` if no leader is elected in time.
  */
 export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;

@@ -9,7 +9,10 @@ export const CHUNK_BYTES = 16 * 1024;
 const LF = 0x0a;
 const SPACE = 0x20;
 
-/** Returns `<time> `, or `<time> <attributes> ` if details were requested. Empty if the payload has no such prefix. */
+/**
+ * Returns the prefix of a log line: `<time> `, or `<time> <attributes> ` if details were requested. The result is empty
+ * if the payload has no such prefix.
+ */
 export function prefixOf(payload: Uint8Array, hasDetails: boolean): Buffer {
   const timeEnd = payload.indexOf(SPACE) + 1;
   const end = hasDetails ? payload.indexOf(SPACE, timeEnd) + 1 : timeEnd;

@@ -1,6 +1,6 @@
 /**
- * Manages the log stream from one node for a `service logs` request: reopens the stream after failures and buffers
- * unread lines.
+ * Manages one node's log stream for a `service logs` request. It reopens the stream after failures and buffers unread
+ * lines.
  */
 import { backOffMs } from "../../core/back-off.ts";
 import type { LogEnd, LogOpen } from "../../net/rpc/methods.ts";
@@ -12,15 +12,13 @@ import type { LogStream } from "./stream.ts";
 
 const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 5_000;
-/**
- * If the first stream to a node ends within this time, the node is considered unreachable and is reported immediately.
- */
+/** If the first log stream from a node ends within this time, the node is immediately reported as unreachable. */
 const SHORT_MS = 1_000;
 /** How long to wait for the node to confirm the request. */
 const OPEN_TIMEOUT_MS = 10_000;
 /**
- * The number of failed reconnection attempts before the client is warned about a node. Some are tolerated because a
- * node needs 1-2 s to reconnect after a leader change.
+ * The number of failed attempts to reconnect to a node before the client gets a warning. A few failures are normal,
+ * because a node needs 1-2 s to reconnect after a leader change.
  */
 const QUIET_FAILURES_MAX = 3;
 /** Without `follow`: the number of attempts to open a stream to a node that the cluster lists as ready. */
@@ -32,8 +30,8 @@ export type NodeLogs = {
   /** Requests the logs of more tasks on this node. */
   add(tasks: RequestedTask[]): void;
   /**
-   * Removes and returns the oldest buffered batch of lines, which may be empty. This also allows the node to send that
-   * many more bytes.
+   * Removes and returns the oldest buffered batch of lines, which may be empty. For flow control, the node may then
+   * send as many further bytes as the batch contained.
    */
   take(): Line[];
   /** Returns whether unread lines are buffered. */
@@ -72,7 +70,9 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
   let failures = 0;
   let isToldAway = false;
   let isClosed = false;
-  /** Either the timeout for the node's confirmation or the delay before the next retry. */
+  /**
+   * The pending timer. It is either the timeout for the node to confirm the stream, or the delay before the next retry.
+   */
   let timer: Timer | undefined;
 
   const open = (wanted: RequestedTask[]) => {
@@ -142,8 +142,8 @@ export function createNodeLogs(options: NodeLogsOptions): NodeLogs {
       return;
     }
     if (reason === undefined) {
-      // The stream ended normally, but before the node received the most recently added tasks. Request those tasks
-      // again.
+      // The log stream ended normally, but the node had not yet received the most recently added tasks. Request the
+      // logs of those tasks again.
       retry(unserved, 0);
       return;
     }

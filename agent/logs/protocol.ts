@@ -97,7 +97,8 @@ export function serveLogs(
   const sink: LogSink = {
     data: (bytes) => {
       const hasSpace = frames.send(Uint8Array.of(RECORDS), bytes);
-      // Defer the flow control credit, because the writer starts waiting for it only after this call returns.
+      // Grant the flow control credit in a microtask, because the writer starts waiting for credit only after this call
+      // returns.
       if (hasSpace) queueMicrotask(() => stream?.grant(bytes.length));
       else bufferedBytes += bytes.length;
     },

@@ -14,7 +14,7 @@ export type LogRecord = { stream: number; task: number; payload: Uint8Array };
 export const RECORD_HEAD_BYTES = 8;
 /** The length of a time such as `2026-11-22T07:12:21.123456789Z`. */
 export const TIME_LENGTH = 30;
-/** The size limit of a record. Engines split lines at 16 KiB, so a longer engine frame is invalid. */
+/** The size limit of a log record. The engine splits lines at 16 KiB, so a frame above this limit is invalid. */
 export const RECORD_BYTES_MAX = 1024 * 1024;
 /** The maximum number of tasks in one log stream, because a record stores the task number in two bytes. */
 export const TASKS_PER_STREAM_MAX = 65_535;
@@ -66,8 +66,8 @@ export function recordTime({ payload }: LogRecord): string {
 }
 
 /**
- * Converts an engine timestamp to UTC with nine decimals; the `local` and journald drivers use the host's time zone.
- * Returns undefined if the text is not a timestamp.
+ * Converts an engine timestamp to UTC with nine decimals. The conversion is needed because the `local` and journald log
+ * drivers use the host's time zone. Returns undefined if the text is not a timestamp.
  */
 export function utcTime(text: string): string | undefined {
   const match = /^(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)$/.exec(text);

@@ -38,8 +38,9 @@ export function incompleteText(reasons: readonly string[]): string {
 }
 
 /**
- * Renders a line's attributes: the log driver's, plus the node, service and task IDs, which override driver attributes
- * of the same name. Attributes are sorted by key, and keys and values are query-escaped.
+ * Renders the attributes of a log line: the log driver's attributes, plus the node, service and task IDs. An ID
+ * overrides a driver attribute of the same name. Attributes are sorted by key. Keys and values are escaped as in a URL
+ * query.
  */
 export function renderDetails(driverAttributes: string, ref: LogTaskRef): string {
   const own = [
@@ -111,7 +112,7 @@ function lineParts(record: LogRecord, ref: LogTaskRef, options: RenderOptions): 
   let line = hasTime ? payload.subarray(TIME_LENGTH + 1) : payload;
   let details: Uint8Array = NOTHING;
   if (options.details) {
-    // Engines put the driver's attributes, possibly none, and a space before the line.
+    // The engine prefixes each line with the log driver's attributes and a space. The attributes may be empty.
     const space = line.indexOf(SPACE);
     const driverAttributes = space > 0 ? line.toString("utf8", 0, space) : "";
     line = line.subarray(space + 1);

@@ -17,7 +17,7 @@ export type Resume = {
 export function createResume(): Resume {
   const beganAtMs = Date.now();
   const lastTimes = new Map<string, string>();
-  /** For each task whose log was reopened, the timestamp of the last line that was delivered before. */
+  /** For each task whose log stream was reopened, the timestamp of the last line delivered before the reopening. */
   const seenUntil = new Map<string, string>();
   return {
     isNew: (taskId, time) => {

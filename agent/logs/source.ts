@@ -57,8 +57,8 @@ function startStream(
   const onFailure = (reason: string) => void reasons.push(reason);
   const reader = createTaskReader({ socketPath, open, writer, onFailure });
   /**
-   * The tasks requested before the stream has started. They are queued here, so that all tasks are numbered in the
-   * order in which they were requested.
+   * The tasks whose logs were requested before the stream started. They are queued so that the stream numbers the tasks
+   * in request order.
    */
   let firstTasks: LogTask[] | undefined = open.tasks;
   let isOver = false;

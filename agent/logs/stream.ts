@@ -15,7 +15,7 @@ export type LogSink = {
   end(end: LogEnd): void;
 };
 export type LogStream = {
-  /** Adds more of this node's tasks to the stream. */
+  /** Adds the logs of more of this node's tasks to the stream. */
   more(tasks: LogTask[]): void;
   /** Reports that the reader has consumed this many bytes, so that the node may send as many more (flow control). */
   grant(bytes: number): void;
@@ -49,7 +49,10 @@ export function endedStream(sink: LogSink, reason: string): LogStream {
   };
 }
 
-/** Returns a stream that opens once `opener` resolves. If it rejects, the stream ends with the error's message. */
+/**
+ * Returns a log stream that opens once `opener` resolves. If `opener` rejects, the stream ends with the error's
+ * message.
+ */
 export function deferredStream(
   opener: Promise<LogOpener>,
   open: LogOpen,
@@ -62,8 +65,8 @@ export function deferredStream(
     .then(
       (ready) => {
         stream = ready({ ...open, tasks }, sink);
-        // If the caller has closed the stream in the meantime, open and close it anyway, because that releases the
-        // opener's connection.
+        // The stream is opened even if the caller has already closed it, because only opening and closing it releases
+        // the underlying connection.
         if (isClosed) stream.close();
       },
       (error: unknown) => {

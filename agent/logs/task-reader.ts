@@ -1,4 +1,4 @@
-/** Reads from the local engine the container logs that one log stream has requested. */
+/** Reads container logs from the local engine for one log stream. */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import type { LogOpen, LogTask } from "../../net/rpc/methods.ts";
@@ -8,7 +8,7 @@ import { mergeByTime, type RecordSource } from "./merge.ts";
 import { type LogRecord, recordTime, sinceOfTime } from "./record.ts";
 import type { RecordWriter } from "./record-writer.ts";
 
-/** How many containers are merged at once. More containers are merged in groups of this size. */
+/** The number of container logs that are merged at once. If there are more, they are merged in groups of this size. */
 const MERGED_MAX = 64;
 const RETRY_MS = 1_000;
 /**
@@ -19,9 +19,9 @@ const INSPECT_TIMEOUT_MS = 10_000;
 
 /** Reads the logs of tasks. `number` is the task's index within the log stream, which is written into each record. */
 export type TaskReader = {
-  /** Writes the existing lines of the tasks, merged by time. */
+  /** Writes the existing log lines of the tasks, merged by timestamp. */
   readAll(tasks: LogTask[], firstNumber: number): Promise<void>;
-  /** Writes the task's lines until its container stops, and resumes after an engine restart. */
+  /** Writes the task's log lines until its container stops. Resumes after an engine restart. */
   follow(task: LogTask, number: number): Promise<void>;
   close(): void;
 };

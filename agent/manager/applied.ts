@@ -20,8 +20,8 @@ export type ExpectedOutcome = {
 };
 
 /**
- * How long the state thread keeps applying entries immediately after the last waiting caller has finished. This avoids
- * switching its mode for every request.
+ * The state thread normally applies Raft entries lazily, but applies them immediately while a caller is waiting. It
+ * stays in immediate mode for this long after the last caller finishes, to avoid switching modes for every request.
  */
 const AWAITED_LINGER_MS = 200;
 
@@ -29,21 +29,25 @@ export type ApplyTracker = {
   take(output: StateOutput): void;
   /** Sets the index that the state thread had applied at startup. */
   begin(index: RaftIndex): void;
-  /** Resolves once the Raft entry at `index` has been applied. @throws {ClusterError} deadline */
+  /**
+   * Resolves once the Raft entry at `index` has been applied.
+   * @throws {ClusterError} with code `deadline` on timeout.
+   */
   wait(index: RaftIndex, timeoutMs: number): Promise<void>;
   expect(proposalId: string): ExpectedOutcome;
   /**
-   * Returns how many Raft snapshots have been installed. A proposal that arrives inside a snapshot never has its
-   * outcome reported, so callers check whether this number changed.
+   * Returns how many Raft snapshots have been installed. Callers watch this number because no outcome is reported for a
+   * proposal that arrives as part of a snapshot.
    */
   restoreCount(): number;
-  /** Releases all callers that wait for an outcome. */
+  /** Releases all callers that are waiting for the outcome of a proposal. */
   stop(): void;
 };
 
 /**
- * Creates the object on which callers wait for Raft entries to be applied. `onAwaited` is called with true when a
- * caller starts waiting, so that the state thread applies entries immediately, and with false when none is left.
+ * Creates a tracker that lets callers wait until a Raft entry is applied. It calls `onAwaited(true)` when a caller
+ * starts waiting, so that the state thread applies entries immediately. It calls `onAwaited(false)` when no caller is
+ * waiting any more.
  */
 export function createApplyTracker(options: { onAwaited(isAwaited: boolean): void }): ApplyTracker {
   let appliedIndex = 0;

@@ -21,9 +21,10 @@ export type AskManagers = <M extends RpcMethod>(
 ) => Promise<RpcMethods[M]["result"]>;
 
 /**
- * Returns a function that tries the targets repeatedly until the timeout, following `not-leader` redirects.
- * @throws {ClusterError} unavailable if the node is in no cluster; the first non-transient error; or, at the timeout,
- * the last error.
+ * Returns a function that sends a request to the managers. The function retries until the timeout and follows
+ * `not-leader` redirects.
+ * @throws {ClusterError} with code `unavailable` if this node is in no cluster. A permanent error is rethrown at once.
+ * After the timeout, the last error is rethrown.
  */
 export function createAskManagers(options: {
   /** Returns the node's RPC connection pool, or undefined while the node is in no cluster. */

@@ -11,21 +11,24 @@ import type { Manager } from "./manager.ts";
 import { removedNodeError } from "./peer-admission.ts";
 
 export type Callers = {
-  /** Creates a `not-leader` error that names the leader, if it is known. */
+  /** Creates a `not-leader` error. The error names the current leader if it is known. */
   notLeader(): ClusterError;
-  /** Checks that this manager is the leader. @throws {ClusterError} not-leader */
+  /**
+   * Checks that this manager is the leader.
+   * @throws {ClusterError} with code `not-leader` if it is not.
+   */
   requireLeader(): void;
   idOf(connection: RpcConnection): NodeId;
   /**
-   * Returns the calling node's object. This manager's state may lag behind a recent join or promotion, so if the node
-   * is missing or `isFit` returns false, the node is read again with a linearizable read. That second result is
-   * returned without checking `isFit`.
-   * @throws {ClusterError} forbidden if the node was removed or has left.
+   * Returns the calling node's object. The local state may lag behind a recent join or promotion. So if the node is
+   * missing or `isFit` returns false, it is read again with a linearizable read. `isFit` is not applied to that second
+   * result.
+   * @throws {ClusterError} with code `forbidden` if the node was removed or has left.
    */
   node(connection: RpcConnection, isFit?: (node: NodeObject) => boolean): Promise<NodeObject>;
   /**
    * Returns the calling node's object, after checking that it is a manager.
-   * @throws {ClusterError} forbidden if it is not, with `advice` appended to the message.
+   * @throws {ClusterError} with code `forbidden` if it is not. `advice` is appended to the message.
    */
   manager(connection: RpcConnection, advice?: string): Promise<NodeObject>;
   /**

@@ -8,8 +8,8 @@ import { ClusterError } from "../../core/errors.ts";
 const ATTEMPTS_MAX = 100;
 
 /**
- * Picks a free value with `choose` and claims it with `take`, and repeats both while `take` fails with a conflict.
- * @throws {ClusterError} errors of `choose`, and errors of `take` other than conflicts.
+ * Picks a free value with `choose` and claims it with `take`. If `take` fails with a conflict, both steps are repeated.
+ * @throws {ClusterError} if `choose` fails, or if `take` fails for a reason other than a conflict.
  */
 export async function allocateWithRetry<C, T>(
   choose: () => Promise<C>,

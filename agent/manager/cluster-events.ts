@@ -25,7 +25,10 @@ export type ClusterEvent = {
   type: ClusterEventType;
   action: "create" | "update" | "remove";
   id: string;
-  /** Contains `name`, a stack's `revision`, and `<attribute>.old` and `<attribute>.new` for each change. */
+  /**
+   * The event's attributes: `name`, `revision` for a stack, and a pair `<attribute>.old` and `<attribute>.new` for each
+   * changed attribute.
+   */
   attributes: Record<string, string>;
   atMs: UnixMs;
   /** A counter that orders events within the same millisecond. */
@@ -35,8 +38,8 @@ export type ClusterEvent = {
   /** For the event log: the object's stack, or empty for none. Absent for nodes. */
   stack?: string;
   /**
-   * For the event log: the object's attributes whose changes are reported (image, replicas, state and so on), as of
-   * after this event. For a removal, their last values.
+   * For the event log: the object's tracked attributes (image, replicas, state and so on) after this event. For a
+   * removal, these are the last values before it.
    */
   tracked?: Record<string, string>;
 };
@@ -59,9 +62,7 @@ export type ClusterEventsSink = ClusterEvents & {
   clear(): void;
 };
 
-/**
- * The remembered state of one object: its name, and in `tracked` the attributes whose changes are reported in events.
- */
+/** The last seen state of one object. `tracked` holds the attributes whose changes are reported in events. */
 type TrackedObject = {
   name: string;
   tracked: Record<string, string>;

@@ -25,15 +25,15 @@ const KEY_CHECK_MS = 250;
 /** Maximum number of re-encryption proposals in one run of the controller, so that other work is not starved. */
 const RESEAL_BATCHES_MAX = 20;
 /**
- * How long to keep looking for objects encrypted with the old key after re-encryption has finished. Other managers may
- * still have used the old key for new objects.
+ * How long to keep looking for objects that use the old key after re-encryption has finished. The extra wait is needed
+ * because other managers may have encrypted new objects with the old key in the meantime.
  */
 const RESEAL_AGAIN_MS = 60_000;
 
 export type DataKeyController = {
   /**
-   * Fetches missing data keys from the other managers. If no manager has a key, the leader creates the first one.
-   * Responses that arrive after `isCurrent` has started returning false are discarded.
+   * Fetches missing data encryption keys from the other managers. If no manager has a key, the leader creates the first
+   * key. Responses are discarded once `isCurrent` returns false.
    */
   learn(parts: { manager: Manager; rpc: ManagerRpc }, isCurrent: () => boolean): Promise<void>;
   /**
@@ -106,8 +106,8 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
   };
 
   /**
-   * The data key with which this leader has finished re-encrypting all objects, and the time until which it keeps
-   * checking for objects that still use an older key.
+   * Set once this leader has re-encrypted all objects with the key `keyId`. Until `untilMs`, the leader keeps checking
+   * for objects that still use an older key.
    */
   let resealed: { keyId: string; untilMs: number } | undefined;
   /**

@@ -11,8 +11,8 @@ import { removedNodeError } from "./peer-admission.ts";
 import { createRecent } from "../host/recent.ts";
 
 /**
- * Minimum number of removed node IDs to remember. Nodes that were removed earlier are still rejected, by the RPC
- * handlers.
+ * The minimum number of removed node IDs to remember. Forgetting older IDs is safe, because the RPC handlers still
+ * reject those nodes.
  */
 const REMOVED_MIN = 1_000;
 
@@ -25,8 +25,8 @@ export type Departures = {
   /** Processes newly applied changes. */
   take(output: StateOutput): void;
   /**
-   * Call when a node that is not a known manager behaves like one. Looks up its current role, and disconnects it if it
-   * is not a manager.
+   * Looks up a node's current role, and disconnects the node if it is not a manager. Call this when a node acts as a
+   * manager but is not known to be one.
    */
   verifyManager(nodeId: NodeId): void;
 };

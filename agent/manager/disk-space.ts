@@ -22,8 +22,8 @@ export const CRITICAL_BYTES = 16 * MIB;
 export const CRITICAL_UNTIL_BYTES = 48 * MIB;
 export const BALLAST_BYTES = 16 * MIB;
 /**
- * Free space required before the ballast (a reserve file that is deleted when the disk fills up) is created, so that
- * more than LOW_UNTIL_BYTES remains afterwards.
+ * The free space required to create the ballast, a reserve file that is deleted when the disk fills up. The value
+ * ensures that more than LOW_UNTIL_BYTES is still free once the ballast exists.
  */
 const BALLAST_FROM_BYTES = 112 * MIB;
 const PERIOD_MS = 1_000;
@@ -62,8 +62,8 @@ export function nextDiskState(before: DiskSpace["state"], freeBytes: number): Di
 }
 
 /**
- * Measures immediately and then every second. `onSpace` is called on each state change, and before this function
- * returns if the initial state is not `ok`.
+ * Measures the free disk space now and then every second. `onSpace` is called whenever the disk's state changes. If the
+ * initial state is not `ok`, it is also called before this function returns.
  */
 export function watchDiskSpace(options: {
   /** The directory to measure. */

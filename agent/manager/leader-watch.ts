@@ -1,9 +1,10 @@
 /**
  * Tracks how long this manager has been without a leader and which managers it can reach, and builds the no-quorum
- * error. Also defines after how long without a leader reads are marked stale and writes are rejected.
+ * error. This file also defines the timeouts after which a manager without a leader marks reads as stale and rejects
+ * writes.
  *
- * No read is stale while Raft knows a leader. The timer starts when the manager starts, so a manager that has just
- * started waits as long as one that has just lost its leader.
+ * Reads are never stale while Raft knows a leader. The time without a leader is counted from startup, so a newly
+ * started manager waits as long as one that has just lost its leader.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
@@ -17,15 +18,15 @@ export const STALE_AFTER_MS = 2_000;
  */
 export const REFUSE_AFTER_MS = 10_000;
 /**
- * A manager counts as unreachable after this long without a message from it. While there is no leader, every running
- * manager sends a message at least once per two election timeouts.
+ * A manager counts as unreachable after this long without a message from it. Even without a leader, a running manager
+ * sends a message at least once every two election timeouts.
  */
 const UNREACHABLE_AFTER_MS = 5_000;
 
 export type LeaderWatch = {
   /** Call with every Raft status update. */
   observe(status: RaftStatus): void;
-  /** Records that a Raft message arrived from that manager. */
+  /** Records that a Raft message arrived from the manager `from`. */
   recordMessage(from: NodeId): void;
   /** Returns how long there has been no leader, or undefined if there is one. */
   lostMs(): number | undefined;

@@ -23,7 +23,7 @@ export function startLevelController(options: {
 }): { stop(): void; look(): Promise<void> } {
   const { manager, log, ownLevel = OWN_LEVEL, raiseAfterMs = RAISE_AFTER_MS } = options;
   const { nowMs = () => performance.now() } = options;
-  /** The highest level that all managers support, and since when. */
+  /** The highest feature level that all managers support, and the time since which they have all supported it. */
   let common: { level: number; sinceMs: number } | undefined;
 
   const look = async () => {

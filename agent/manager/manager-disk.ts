@@ -5,7 +5,7 @@ import { type DiskWatch, watchDiskSpace } from "./disk-space.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "./manager.ts";
 
-/** Interval between attempts of a leader with low disk space to transfer leadership. */
+/** A leader that is low on disk space tries to hand over leadership at this interval. */
 const HANDOVER_RETRY_MS = 5_000;
 /** Free space that a manager needs to start, for SQLite's recovery. */
 const START_BYTES_MIN = 4 * 1024 * 1024;

@@ -18,7 +18,10 @@ import { type NodeSessions, createNodeSessions } from "./session-handlers.ts";
 export type ManagerRpc = Omit<NodeSessions, "handlers"> & {
   handlers: RpcHandlers;
   onRaftNote(connection: RpcConnection, data: Uint8Array): void;
-  /** Checks that the calling node is still a manager. @throws {ClusterError} forbidden if it is not. */
+  /**
+   * Checks that the calling node is still a manager.
+   * @throws {ClusterError} with code `forbidden` if it is not.
+   */
   admitManager(connection: RpcConnection): void;
   /** Creates a `not-leader` error that names the leader, if it is known. */
   notLeader(): ClusterError;

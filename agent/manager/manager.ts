@@ -118,14 +118,16 @@ export type Manager = {
   ): Promise<{ index: RaftIndex }>;
   proposeRaw(proposal: Proposal): Promise<{ index: RaftIndex }>;
   /**
-   * Appends an encoded proposal as the leader of `term` (by default the current term). Resolves when it is committed.
-   * @throws {ClusterError} not-leader (also if the term differs), proposal-dropped or busy.
+   * Appends an encoded proposal to the Raft log as the leader of `term`, which defaults to the current term. Resolves
+   * when the entry is committed.
+   * @throws {ClusterError} with code `not-leader` if this manager is not the leader of that term. Other failures have
+   * code `proposal-dropped` or `busy`.
    */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
   /**
-   * Runs `read` on up-to-date state (a linearizable read). If there has been no leader for STALE_AFTER_MS, the read
-   * fails, unless `onStale` is given: then it is served from the local state and `onStale` is called.
-   * @throws {ClusterError} no-quorum, naming the missing managers; deadline.
+   * Runs `read` on up-to-date state (a linearizable read). The read fails once there has been no leader for
+   * STALE_AFTER_MS. If `onStale` is given, the read uses the local state instead of failing, and calls `onStale`.
+   * @throws {ClusterError} with code `no-quorum` (the message names the missing managers) or `deadline`.
    */
   read<T>(read: (view: ClusterView) => T, onStale?: (staleness: Staleness) => void): Promise<T>;
   /**
@@ -201,7 +203,7 @@ export function startManager(options: ManagerOptions, spawn: SpawnWorker): Promi
   });
 }
 
-/** Starts a manager on existing worker threads. The simulator supplies its own. */
+/** Starts a manager on worker threads that already exist. The test simulator uses this to supply its own workers. */
 export async function startManagerWithWorkers(
   options: ManagerOptions,
   workers: ManagerWorkers,
@@ -432,7 +434,7 @@ function faultLog(log: Logger) {
   return (peer: NodeId, fault: string): void => {
     const nowMs = performance.now();
     if (nowMs - (toldAtMs.get(peer) ?? Number.NEGATIVE_INFINITY) < FAULT_LOG_MS) return;
-    // This map cannot grow without limit, because faults are reported only for Raft members.
+    // This map stays small, because faults are reported only for Raft members.
     toldAtMs.set(peer, nowMs);
     log.error(
       { peer, fault },

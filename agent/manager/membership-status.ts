@@ -36,8 +36,8 @@ export type MembershipStatus = {
   /** Whether Raft messages may be exchanged with that peer. */
   mayExchangeWith(peer: NodeId): boolean;
   /**
-   * Throws the reason for the withdrawal if this manager has withdrawn from Raft, because its state may then be
-   * outdated.
+   * Throws if this manager has withdrawn from Raft, because its state may then be outdated. The error gives the reason
+   * for the withdrawal.
    */
   rejectIfWithdrawn(): void;
   /** Throws an `unavailable` error with reason NO_SPACE while disk space is low or critical. */
@@ -147,7 +147,7 @@ export function createMembershipStatus(options: {
   };
 }
 
-/** Returns the status without a leader, which is how a manager that has withdrawn from Raft reports it. */
+/** Returns the status with the leader removed. A manager that has withdrawn from Raft reports its status this way. */
 function withoutLeader(status: RaftStatus): RaftStatus {
   const { leaderId: _, ...rest } = status;
   return { ...rest, isLeader: false };

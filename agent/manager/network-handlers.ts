@@ -46,8 +46,8 @@ export function networkHandlers(options: {
       callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const own = await manager.read((view) => {
-        // This throws while the cluster's feature level is too low. No names are lost, because the node repeats its
-        // report until they appear in its assignments.
+        // This throws if the cluster's feature level is too low for container hostnames. No hostnames are lost, because
+        // the node keeps reporting them until they appear in its assignments.
         requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of standalone containers");
         return attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId);
       });

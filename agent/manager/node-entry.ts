@@ -14,8 +14,8 @@ export type NewNode = Omit<Draft<"node">, "index" | "meshAddress">;
 type Waiter = { node: NewNode; resolve(): void; reject(error: unknown): void };
 
 /**
- * Returns a function that registers a new node and resolves once the node is stored. That function throws a
- * failed-precondition ClusterError if the cluster is full.
+ * Returns a function that registers a new node and resolves once the node is stored. If the cluster is full, that
+ * function throws a ClusterError with code `failed-precondition`.
  */
 export function createNodeRegistrar(
   manager: Pick<Manager, "state" | "propose">,
@@ -32,7 +32,7 @@ export function createNodeRegistrar(
     assert(answer.type === "places", "unexpected response to choose-places");
     return answer.places;
   };
-  /** Creates as many of the nodes as there are unused node indexes, and returns the number of nodes created. */
+  /** Creates the given nodes, up to the number of unused node indexes. Returns how many were created. */
   const enter = (nodes: readonly NewNode[]): Promise<number> =>
     allocateWithRetry(
       () => choose(nodes.length),

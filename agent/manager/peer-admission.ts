@@ -1,11 +1,10 @@
 /**
- * Decides whether a peer with a valid certificate may use a manager's RPC port. The check runs after the peer's
- * handshake and before each request and notification. It has no side effects; lifecycle/managing.ts supplies its
- * inputs.
+ * Decides whether a peer with a valid certificate may use a manager's RPC port. The check runs after the handshake, and
+ * before each request and notification. It has no side effects; lifecycle/managing.ts supplies its inputs.
  *
- * The local state may be stale, so a peer is rejected here only for reasons that cannot change back, such as its
- * removal. Nodes that are unknown or appear to be workers are checked with a linearizable read by the handlers
- * (callers.ts), and Raft filters its own messages (core/raft/peer-filter.ts).
+ * The local state may be stale, so this check rejects a peer only for permanent reasons, such as removal from the
+ * cluster. If a node is unknown or appears to be a worker, the handlers check it with a linearizable read (callers.ts).
+ * Raft filters its own messages (core/raft/peer-filter.ts).
  */
 import { ClusterError, reasonDetails } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
@@ -26,14 +25,15 @@ export type AdmissionFacts = {
 
 /**
  * Checks that the peer may make this call.
- * @throws {ClusterError} forbidden for a removed node; failed-precondition for a manager whose version is too old for
- * the cluster.
+ * @throws {ClusterError} with code `forbidden` if the peer was removed from the cluster, or `failed-precondition` if it
+ * is a manager whose version is too old for the cluster.
  */
 export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): void {
   if (facts.wasRemoved) throw removedNodeError(peer.nodeId ?? "");
   if (peer.role !== "manager" || call.level >= facts.level) return;
-  // An outdated manager is normally refused only manager calls. Version 0.1.0 is refused all calls, including its
-  // session, because its `docker info` shows an error only if the session is rejected with the `nodeRemoved` text.
+  // A manager with an outdated version is normally denied only the manager methods. On version 0.1.0 it is denied every
+  // method, including opening a session. The reason is that its `docker info` shows an error only if the session is
+  // rejected with the `nodeRemoved` text.
   const isMute = call.level === FIRST_LEVEL;
   if (call.role !== "manager" && !isMute) return;
   throw new ClusterError(

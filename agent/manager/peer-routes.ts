@@ -1,11 +1,13 @@
 /**
- * Routes Raft messages to other managers. The Raft thread connects directly to the peers that it is configured with.
- * Messages to any other peer are passed to this module and sent over the node's connection pool.
+ * Routes Raft messages to other managers. The Raft thread connects directly to its configured peers. This module sends
+ * the messages for all other peers, over the node's connection pool.
  *
- * Peers are authenticated by certificate, so the source address of an inbound connection shows when a peer's address
- * has changed. While the configured address fails, it is tried alternately with that source address, until the peer
- * announces its new address with `raft-join`. A completely unknown peer is dialed at its source address on the default
- * port, because it may lead a cluster whose managers have all been replaced (core/raft/peer-filter.ts, S5).
+ * A peer's address can change. Peers are authenticated by certificate, so the source address of an inbound connection
+ * reveals the new address. If the configured address fails, this module alternates between the two addresses, until the
+ * peer announces its new address with `raft-join`.
+ *
+ * An unknown peer is dialed at its source address on the default port. Such a peer may be the leader, if all managers
+ * have been replaced (core/raft/peer-filter.ts, S5).
  */
 import type { NodeId } from "../../core/ids.ts";
 import type {

@@ -16,7 +16,10 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 export type ProbeTimeouts = {
   /** Total timeout. It must be below the 10 s after which the server closes an unauthenticated connection. */
   withinMs: number;
-  /** Interval between additional, concurrent dials, so that a lost packet does not fail the join. */
+  /**
+   * The interval at which extra connection attempts are started in parallel, so that a lost packet does not fail the
+   * join.
+   */
   againMs: number;
 };
 const PROBE_TIMEOUTS: ProbeTimeouts = { withinMs: 5_000, againMs: 1_000 };
@@ -29,8 +32,9 @@ const probeTargetSchema = z.object({
 type ProbeTarget = z.infer<typeof probeTargetSchema>;
 
 /**
- * Resolves once the joining host has been reached.
- * @throws {ClusterError} failed-precondition if it is unreachable; not-leader; or the host's error if it cannot listen.
+ * Resolves once the leader has connected to the joining host.
+ * @throws {ClusterError} with code `failed-precondition` if the host is unreachable, or `not-leader` if this node is
+ * not the leader. If the host cannot listen, its own error is thrown.
  */
 export async function probeJoiner(
   joiner: RpcConnection,

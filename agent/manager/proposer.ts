@@ -1,17 +1,21 @@
 /**
- * Sends proposals to the leader and waits for their outcome.
+ * Sends proposals to the Raft leader and waits for their outcome.
  *
- * The proposal's ID is registered, the proposal is sent to the leader, and this node's state thread reports the outcome
- * when it applies it. If the connection to the leader fails in between, the proposal may or may not have been appended.
- * Then:
- * 1. Pass a ReadIndex barrier. A leader of a later term has committed an entry of its own, so anything that the old
- *    leader appended is now either committed or discarded.
- * 2. If the outcome has been seen, return it. Otherwise resend the proposal: a new leader has never seen it, and the
- *    same leader deduplicates it by ID (`proposeAsLeader`). Each attempt is bound to one term, so a delayed attempt is
- *    not appended later.
- * 3. If a snapshot was installed meanwhile, it may contain the proposal, so report the outcome as unknown.
+ * Normally the proposer registers the proposal's ID and sends the proposal to the leader. This node's state thread
+ * reports the outcome when it applies the entry.
  *
- * A proposal that cannot have been appended is rejected if there is no leader or this manager's disk is full.
+ * If the connection to the leader fails first, the proposal may or may not have been appended. The proposer then does
+ * the following:
+ * 1. It waits for a ReadIndex barrier. Any newer leader has committed an entry of its own by then, so the old leader's
+ *    entries are either committed or discarded.
+ * 2. If the outcome has been reported, it returns the outcome. Otherwise it resends the proposal. This is safe: a new
+ *    leader has never seen it, and the same leader deduplicates it by ID (`proposeAsLeader`). Each attempt is bound to
+ *    one term, so a delayed attempt is not appended later.
+ * 3. If a snapshot was installed meanwhile, it reports the outcome as unknown, because the snapshot may contain the
+ *    proposal.
+ *
+ * If there is no leader or this manager's disk is full, a proposal is rejected, unless it may already have been
+ * appended.
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -35,7 +39,7 @@ import { NO_SPACE, type MembershipStatus } from "./membership-status.ts";
 export const PROPOSE_TIMEOUT_MS = 20_000;
 /** How long to wait for a leader before trying again. */
 const LEADER_POLL_MS = 50;
-/** How long a proposal waits for a new leader while a leader with low disk space transfers leadership. */
+/** How long a proposal waits for a new leader when the current leader is stepping down because of low disk space. */
 const HANDOVER_WAIT_MS = 5_000;
 const FORWARD_TIMEOUT_MS = 5_000;
 /** Minimum number of proposal IDs that a leader remembers in order to detect duplicates. */
@@ -102,8 +106,8 @@ export function createProposer(options: ProposerOptions): Proposer {
   };
 
   /**
-   * Waits until this manager has applied everything that is committed (a read barrier), retrying until the deadline.
-   * Returns false on timeout. This must precede resending a proposal, which could otherwise be applied twice.
+   * Waits until this manager has applied all committed entries (a read barrier). Retries until the deadline, and
+   * returns false on timeout. Call this before resending a proposal, or the proposal could be applied twice.
    */
   const settleBy = async (deadlineMs: number): Promise<boolean> => {
     while (performance.now() < deadlineMs) {
@@ -118,7 +122,10 @@ export function createProposer(options: ProposerOptions): Proposer {
     return false;
   };
 
-  /** Handles a failed attempt, and returns when it is safe to retry. @throws {ClusterError} if the failure is final. */
+  /**
+   * Handles a failed attempt to propose a change. Resolves once it is safe to retry.
+   * @throws {ClusterError} if the proposal must not be retried.
+   */
   const recover = async (attempt: Attempt, error: ClusterError): Promise<void> => {
     if (error.code === "not-leader" || error.code === "busy") {
       await standing.waitForChange(LEADER_POLL_MS);
@@ -132,12 +139,12 @@ export function createProposer(options: ProposerOptions): Proposer {
       return;
     }
     if (!["proposal-dropped", "unavailable", "deadline"].includes(error.code)) {
-      // The error is final, for example after a demotion. If an earlier attempt may have been appended, report the
-      // outcome as unknown instead.
+      // This error cannot be retried, for example because this manager was demoted. If an earlier try may have reached
+      // the Raft log, report that the outcome is unknown instead.
       throw attempt.isUncertain ? noQuorumError(watch, true) : error;
     }
-    // The proposal may or may not have been appended. Wait until its outcome is applied, or until a read barrier shows
-    // that resending is safe (see the file header).
+    // The proposal may or may not be in the leader's log. Wait until it is applied here, or until a read barrier shows
+    // that it is safe to resend (see the file header).
     attempt.isUncertain = true;
     const settled = settleBy(attempt.deadlineMs).then((isSettled) => {
       attempt.isUncertain = !isSettled;
@@ -201,9 +208,9 @@ export function createProposer(options: ProposerOptions): Proposer {
 }
 
 /**
- * Returns a function that appends proposals on the leader and ignores duplicates with the same ID in the same term.
- * Duplicates occur when a follower resends a proposal after a lost response, because it cannot tell whether the first
- * copy will still commit.
+ * Returns a function that appends proposals to the leader's Raft log. The function ignores a proposal whose ID it has
+ * already seen in the same term. Such duplicates occur when a response is lost: the follower cannot tell whether its
+ * proposal will commit, so it resends the proposal.
  */
 function createDeduplicatingAppender({
   consensus,
@@ -222,7 +229,7 @@ function createDeduplicatingAppender({
     const known = taken.get(id);
     if (known?.term === term) return known.work;
     const work = append(data, term);
-    // This is a delayed copy from an older term, which Raft rejects. Do not let it overwrite the entry recorded for the
+    // This copy of the proposal is from an older term, so Raft will reject it. Keep the entry that was recorded for the
     // newer term.
     if (known && known.term > term) return work;
     taken.set(id, { term, work });

@@ -9,8 +9,8 @@ import type { Manager } from "./manager.ts";
 
 export const RAFT_JOIN_TIMEOUT_MS = 25_000;
 /**
- * Timeout for announcing a new address. It is short, because there is no log to catch up on and this node may become
- * the leader meanwhile.
+ * Timeout for announcing this manager's new address. It is short for two reasons: the manager has no log entries to
+ * catch up on, and it may become the leader while it waits.
  */
 const SET_ADDRESS_TIMEOUT_MS = 3_000;
 const RETRY_MS = 500;
@@ -50,9 +50,9 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
   const { keys, log } = ports;
 
   /**
-   * Returns true if this node is a Raft voter at its current address and a leader is known. Being listed in the local
-   * log is not enough: the node may have been removed and promoted again while offline, or a join may have been
-   * interrupted.
+   * Returns true if a leader is known and this node is a Raft voter at its current address. The local log alone is not
+   * proof of membership. The node may have been removed and promoted again while it was offline, or its join may have
+   * been interrupted.
    */
   const isInRaft = (manager: Manager): boolean => {
     const me = ports.me();

@@ -1,7 +1,7 @@
 /**
- * Implements linearizable reads with Raft's ReadIndex: a read that has waited at this barrier sees every write
- * acknowledged earlier. While there is no leader, reads that tolerate stale data proceed anyway, and the remaining
- * reads are rejected (leader-watch.ts has the timeouts).
+ * Implements linearizable reads with Raft's ReadIndex. A read that waits at this barrier sees every write that was
+ * acknowledged earlier. While there is no leader, only reads that tolerate stale data proceed. Other reads are rejected
+ * (leader-watch.ts has the timeouts).
  */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -20,14 +20,14 @@ const READ_TIMEOUT_MS = 10_000;
 
 export type ReadBarrier = {
   /**
-   * Gets the commit index from the leader (ReadIndex) and waits until this manager has applied it. @throws
-   * {ClusterError} if either step fails.
+   * Gets the commit index from the leader (ReadIndex) and waits until this manager has applied it.
+   * @throws {ClusterError} if either step fails.
    */
   round(): Promise<void>;
   /**
-   * Resolves with undefined once this manager has applied all previously acknowledged writes. If there is no leader and
-   * `mayBeStale` is true, resolves instead with the time in ms since the leader was lost.
-   * @throws {ClusterError} no-quorum, unavailable.
+   * Waits until this manager has applied all previously acknowledged writes, and resolves with undefined. If there is
+   * no leader and `mayBeStale` is true, it resolves with the milliseconds since the leader was lost.
+   * @throws {ClusterError} with code `no-quorum` or `unavailable` if the read cannot be served.
    */
   pass(mayBeStale: boolean): Promise<number | undefined>;
   stop(): void;
@@ -72,7 +72,7 @@ export function createReadBarrier(options: {
       const lost = leaderless.wait(mayBeStale ? STALE_AFTER_MS : REFUSE_AFTER_MS);
       let isOver = false;
       const attempted = attempt(() => isOver);
-      // Avoid an unhandled rejection if the leaderless timeout wins the race.
+      // Avoid an unhandled rejection if the no-leader timeout fires before the read finishes.
       attempted.catch(() => undefined);
       try {
         const lostMs = await Promise.race([attempted, lost.promise]);
@@ -112,7 +112,7 @@ function sharedRounds(run: () => Promise<void>): () => Promise<void> {
   return round;
 }
 
-/** Provides timeouts that fire once there has been no leader for a given time. */
+/** Creates a watcher that lets callers wait until the cluster has been without a leader for a given time. */
 function watchLeaderless({ watch, listen }: MembershipStatus) {
   const waiters = new Set<{ afterMs: number; resolve(lostMs: number): void }>();
   let timer: Timer | undefined;
@@ -129,7 +129,7 @@ function watchLeaderless({ watch, listen }: MembershipStatus) {
   };
   const endListening = listen(look);
   return {
-    /** Resolves with the time without a leader, once it reaches `afterMs`. */
+    /** Resolves once there has been no leader for `afterMs`. The result is the actual time without a leader. */
     wait: (afterMs: number) => {
       const { promise, resolve } = Promise.withResolvers<number>();
       const waiter = { afterMs, resolve };

@@ -70,10 +70,16 @@ export function createRelays(
     isBehind(): boolean;
     /** Number of sessions that this leader holds, including relayed ones. */
     sessionCount(): number;
-    /** Checks that the calling node is still a manager. @throws {ClusterError} forbidden if it is not. */
+    /**
+     * Checks that the calling node is still a manager.
+     * @throws {ClusterError} with code `forbidden` if it is not.
+     */
     admitManager(connection: RpcConnection): void;
     notLeader(): ClusterError;
-    /** Records a heartbeat on behalf of nodes whose relaying manager has stalled, so that they are not marked down. */
+    /**
+     * Counts a heartbeat for each of these nodes. The manager that relays their messages to the leader has stalled, and
+     * without this they would be marked down.
+     */
     creditHeartbeats(nodes: RpcConnection[]): void;
   },
 ): Relays {
@@ -88,8 +94,9 @@ export function createRelays(
     onSilent: options.creditHeartbeats,
   });
   /**
-   * Returns the follower that relays the fewest node sessions, provided that it has fewer than the leader's direct
-   * sessions. Returns undefined if the leader should accept the next session itself.
+   * Returns the follower that should relay the next node session: the one that relays the fewest. Returns undefined if
+   * the leader should accept the session itself. A follower is chosen only if it has fewer sessions than the leader
+   * holds directly.
    */
   const lighter = () => {
     const loads = relayed.loads();

@@ -28,8 +28,8 @@ type NodeSession = {
    */
   generation: number;
   /**
-   * The manager list last sent to the node, as JSON. Set only if the node asked for low-traffic heartbeats
-   * (`mayBeQuiet`), whose responses omit the list while it is unchanged.
+   * The list of managers that was last sent to the node, as JSON. Heartbeat responses omit the list while it is
+   * unchanged. Set only if the node asked for such low-traffic heartbeats (`mayBeQuiet`).
    */
   toldManagers?: string;
   /** True if an assignment was not sent to the node because it could not be decrypted. */
@@ -53,8 +53,8 @@ export type NodeSessions = {
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
   count(): number;
   /**
-   * Records a heartbeat on behalf of these nodes, whose own heartbeats are stuck at the manager that relays their
-   * sessions.
+   * Records a heartbeat for each of these nodes, although none has arrived. Used when the manager that relays their
+   * messages to the leader is holding up their heartbeats.
    */
   creditHeartbeats(connections: readonly RpcConnection[]): void;
 };
@@ -75,8 +75,8 @@ export function createNodeSessions(options: {
     for (const [id, held] of sessions) if (held.nodeId === nodeId) sessions.delete(id);
   };
   /**
-   * Returns the calling node's session. @throws {ClusterError} not-found if the session has ended or belongs to another
-   * node.
+   * Returns the calling node's session.
+   * @throws {ClusterError} with code `not-found` if the session has ended or belongs to another node.
    */
   const mustHold = (sessionId: string, connection: RpcConnection): NodeSession => {
     callers.requireLeader();
@@ -220,8 +220,8 @@ export function createNodeSessions(options: {
 }
 
 /**
- * Marks a node as behind NAT if its connection arrives from a different address than the one it dialed from. Only the
- * manager can observe this, so any NAT fields that the node sent itself are discarded.
+ * Marks a node as behind NAT if the manager sees a different source address than the node's own socket address. Only
+ * the manager can observe this, so any NAT fields that the node sent are discarded.
  */
 function withNatInfo(
   { behind: _claimed, isLetThrough: _claimedToo, ...description }: NodeDescription,

@@ -1,11 +1,11 @@
 /**
- * Tracks the object version at which the spec of each node, and of the cluster, last changed. A client's update should
- * conflict only if the spec changed since the client read it. The plain object version is too strict, because managers
- * also write other fields (address, role, keys), several times a second after a join. Services need no tracking,
- * because they store this version as `specVersion`.
+ * Records the object version at which each node spec, and the cluster spec, last changed. A client's update should
+ * conflict only if the spec has changed since the client read it. Comparing plain object versions is too strict,
+ * because managers also write other fields (address, role, keys). After a join they do so several times a second.
+ * Services need no tracking, because they store `specVersion`.
  *
- * Only changes since this manager started are known. If the client read the object before that, its version must match
- * exactly.
+ * Only changes since this manager started are known. If the client read the object before then, the object version must
+ * match exactly.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
@@ -15,9 +15,9 @@ import type { ClusterView } from "../../core/store/view.ts";
 
 export type SpecVersions = {
   /**
-   * Checks that the object's spec has not changed since `version`, which the client read. Returns the object's current
-   * version, on which to base the update.
-   * @throws {ClusterError} version-conflict
+   * Checks that the object's spec has not changed since the client read it at `version`. Returns the object's current
+   * version, which the update must use.
+   * @throws {ClusterError} with code `version-conflict` if the spec has changed.
    */
   seen(object: NodeObject | Cluster, version: number): number;
 };

@@ -1,7 +1,8 @@
 /**
- * Tracks whether the current HTTP request may be served from stale local state while there is no leader, and whether
- * that happened. Only GET and HEAD requests may. The flag is kept in async-local storage, so handlers need not pass it
- * along: the API opens the scope and sets the response header, and the node's `read` function consults the flag.
+ * Tracks stale reads for the current HTTP request. While there is no leader, a GET or HEAD request may be served from
+ * this manager's possibly outdated local state. A flag records whether that happened. The flag is kept in async-local
+ * storage, so handlers need not pass it along. The API opens the storage scope and sets the response header. The node's
+ * `read` function consults the flag.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { RaftIndex } from "../../core/ids.ts";
@@ -22,8 +23,8 @@ export function runMayBeStale<T>(mark: ReadMark, run: () => T): T {
 }
 
 /**
- * Returns the object on which a stale read is recorded for the current request, or undefined if the request must not be
- * served from stale state.
+ * Returns the current request's `ReadMark`, which records whether a stale read happened. Returns undefined if the
+ * request must not be served from stale state.
  */
 export function currentReadMark(): ReadMark | undefined {
   return scope.getStore();

@@ -1,10 +1,10 @@
 /**
- * Detects managers whose copy of the cluster state has diverged. The leader periodically proposes a check entry; every
- * manager hashes its state when it applies that entry, and the leader compares the hashes. A manager that differs
- * withdraws from Raft until it has been rebuilt from the others.
+ * Detects managers whose copy of the cluster state has diverged. The leader periodically proposes a check entry. Every
+ * manager hashes its state when it applies that entry, and the leader compares the hashes. A manager with a different
+ * hash withdraws from Raft until it has been rebuilt from the other managers.
  *
- * The majority's state is taken as correct. Without a majority the leader's state is, because that is what users saw.
- * Managers of version 0.1.0 compute no hashes and are skipped.
+ * The state that the majority has is taken as correct. If there is no majority, the leader's state is used, because
+ * users have seen that state. Managers on version 0.1.0 compute no hashes and are skipped.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex } from "../../core/ids.ts";
@@ -17,8 +17,8 @@ import type { Logger } from "../host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 /**
- * Interval between comparisons. A check is skipped if nothing was applied since the last, so an idle cluster sees no
- * writes.
+ * The interval between comparisons of the managers' states. A comparison is skipped if the state has not changed since
+ * the previous one, so that an idle cluster makes no writes.
  */
 const PERIOD_MS = 10 * 60_000;
 const FIRST_AFTER_MS = 60_000;
@@ -45,8 +45,9 @@ export type StateCheck = {
   handlers: Pick<RpcHandlers, "state-digest" | "state-differs">;
   take(output: StateOutput): void;
   /**
-   * Compares the states now and returns the managers that differ. Only the leader can do this.
-   * @throws {ClusterError} not-leader, or an error of `proposeRaw`.
+   * Compares the managers' copies of the cluster state now, and returns the managers whose copy differs.
+   * @throws {ClusterError} with code `not-leader` if this manager is not the leader. Errors from `proposeRaw` are
+   * passed on.
    */
   compare(): Promise<{ index: RaftIndex; compared: NodeId[]; differing: NodeId[] }>;
   stop(): void;
@@ -175,7 +176,10 @@ function prevailing(leaders: string, all: readonly string[]): string {
   return most ?? leaders;
 }
 
-/** Ignores expected failures, because the next comparison finds the same difference. */
+/**
+ * Ignores a ClusterError. This is safe because the next comparison of the managers' states finds the same difference
+ * and retries.
+ */
 function ignoreClusterError(error: unknown): void {
   if (!(error instanceof ClusterError)) throw error;
 }

@@ -1,6 +1,6 @@
 /**
- * Improves the "address in use" error for the manager port when the cause is that someone ran `docker swarm init`
- * directly against the Docker Engine, whose built-in swarm then holds the port.
+ * Improves the "address in use" error for the manager port in one case: someone ran `docker swarm init` directly
+ * against the Docker Engine, and the engine's built-in swarm now holds the port.
  */
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
@@ -8,7 +8,10 @@ import { createEngine } from "../engine/client.ts";
 
 const infoSchema = z.object({ Swarm: z.object({ LocalNodeState: z.string() }) });
 
-/** Adds a remedy to the error if the engine's own swarm holds the port. Returns other errors unchanged. */
+/**
+ * Explains an "address in use" error if the engine's own swarm mode holds the port, and says how to fix it. Returns
+ * other errors unchanged.
+ */
 export async function explainTakenPort(error: unknown, engineSocket: string): Promise<unknown> {
   if (!(error instanceof ClusterError) || !error.message.includes("EADDRINUSE")) return error;
   const info = await createEngine(engineSocket, () => Date.now())

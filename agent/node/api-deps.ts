@@ -128,7 +128,7 @@ type Managing = { member: Member; parts: ManagerComponents };
 
 /**
  * Returns this node's running manager, waiting briefly if the agent is still starting.
- * @throws {ClusterError} unavailable, with Docker's message, if the node is not a running manager.
+ * @throws {ClusterError} with code `unavailable` and Docker's message if the node is not a running manager.
  */
 async function managingMember(
   { now, deps: ports, exclusive }: Lifecycle,

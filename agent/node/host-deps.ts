@@ -1,4 +1,7 @@
-/** The lifecycle's dependencies (lifecycle/context.ts) on a real host. Those of a manager are in manager-deps.ts. */
+/**
+ * Implements the node lifecycle's dependencies (lifecycle/context.ts) for a real host. The manager-only dependencies
+ * are in manager-deps.ts.
+ */
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { boundDescription } from "../../core/objects/node-description.ts";
@@ -30,7 +33,7 @@ import { queryHandlers } from "./query-handlers.ts";
 export const CONNECT_TIMEOUT_MS = 2_000;
 /** Maximum connect timeout. Over a satellite link the handshake takes three round trips of 600 ms each. */
 const CONNECT_TIMEOUT_MS_MAX = 8_000;
-/** Maximum number of addresses with a raised timeout. */
+/** The maximum number of manager addresses for which a longer connect timeout is remembered. */
 const SLOW_MAX = 64;
 
 export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDeps {
@@ -44,7 +47,10 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
     log,
     nowMs: () => clusterTimeMs(tls()?.clock),
   });
-  /** Imported when a manager's threads first start, so that workers never load the module. */
+  /**
+   * The manager-only dependencies. They are imported when a manager's threads first start, so that worker nodes never
+   * load the module.
+   */
   let managerPorts: ManagerDeps | undefined;
   const ofManager = (): ManagerDeps => {
     assert(managerPorts !== undefined, "A manager's threads start before its other parts");
@@ -112,7 +118,8 @@ export function createAdaptiveTimeout() {
 function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
   const managerIds = () => {
     const identity = identityOf(now.state);
-    // A node that leaves and joins again has a new ID.
+    // Stop reporting managers if the node has left the cluster. This also covers a rejoin, which gives the node a new
+    // ID.
     if (identity?.nodeId !== member.identity.nodeId) return undefined;
     return identity.managers.map(({ nodeId }) => nodeId);
   };

@@ -1,6 +1,6 @@
 /**
- * A manager's lifecycle dependencies (lifecycle/context.ts) on a real host: its threads, RPC port and background
- * services.
+ * The production implementation of the dependencies that a manager needs (lifecycle/context.ts): its threads, RPC port
+ * and background services.
  */
 import { join } from "node:path";
 import { startRpcServer } from "../../net/rpc/server.ts";

@@ -20,7 +20,10 @@ import { rebuildState } from "./lifecycle/rebuilding.ts";
 import type { ManagerServices, ManagerMethods, Member } from "./lifecycle/state.ts";
 import { managerMethods } from "./manager-methods.ts";
 
-/** Timeout for another manager's state digest. It may first have to apply a long backlog. */
+/**
+ * The timeout for fetching another manager's state digest. It is long because that manager may first have to apply a
+ * backlog of log entries.
+ */
 const DIGEST_TIMEOUT_MS = 15_000;
 
 export function startManagerServices(
@@ -109,8 +112,8 @@ export function startManagerServices(
 }
 
 /**
- * Wraps the RPC handlers so that they reject a caller that still has a manager's certificate but has been demoted or
- * removed.
+ * Wraps the RPC handlers so that only current managers can call them. A demoted or removed node is rejected, even if it
+ * still has a manager's certificate.
  */
 function forManagersOnly(methods: ManagerMethods, rpc: ManagerRpc): RpcHandlers {
   const entries = Object.entries(methods).map(([name, handle]) => [

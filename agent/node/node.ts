@@ -41,7 +41,7 @@ import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
   api: ApiDeps;
-  /** Resumes the membership that node.json records, if any. */
+  /** Restarts this node as a cluster member, if node.json shows that it belongs to a cluster. */
   start(): Promise<void>;
   /**
    * Stops the node. `farewell` is the reason reported to the leader; if it is absent, systemd is asked whether the host
@@ -186,8 +186,8 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
 }
 
 /**
- * Starts the manager and the session on a node whose reconciler, mesh and DNS threads already run. Those threads keep
- * running if this fails.
+ * Starts the manager and the session with the leader. The node's reconciler, mesh and DNS threads must already be
+ * running, and they keep running if this fails.
  */
 async function resumeFrom(
   life: Lifecycle,
@@ -204,7 +204,10 @@ async function resumeFrom(
   }
 }
 
-/** Cleans up after a join or init that crashed before writing node.json, or a leave that crashed after deleting it. */
+/**
+ * Cleans up after a crash. Either a join or init crashed before it wrote node.json, or a leave crashed after it deleted
+ * node.json.
+ */
 async function sweep(
   { log }: Lifecycle,
   { options, dataDir, vault, lock }: NodeHost,

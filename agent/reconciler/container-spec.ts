@@ -167,8 +167,9 @@ export type ContainerInput = {
 
 /**
  * Returns the create request, networks, files and volumes for a task's container.
- * @throws {ClusterError} failed-precondition, which is retryable, if this node has not yet received a network, address,
- * secret or config; invalid-argument if this node cannot run the spec.
+ * @throws {ClusterError} with code `failed-precondition` if this node has not yet received a network, address, secret
+ * or config. The caller may retry.
+ * @throws {ClusterError} with code `invalid-argument` if this node cannot run the spec.
  */
 export function containerPlan(input: ContainerInput): ContainerPlan {
   const { task, settings } = input;
@@ -343,8 +344,8 @@ function networkLegs(input: ContainerInput): Leg[] {
       },
     });
   }
-  // Sort the network that provides the default route first, so that the result does not depend on the order of the
-  // networks in the spec.
+  // Put the network that provides the default route first. The result then does not depend on the order of the networks
+  // in the spec.
   legs.sort((a, b) => compareDefaultRoutePriority(a.network, b.network));
   return withDefaultRoute(input, legs);
 }
@@ -357,8 +358,8 @@ const GW_PRIORITY_ENGINE = 28;
 
 /**
  * Selects the network that provides the container's default route. A task that publishes ingress ports must send its
- * replies through an overlay network. Engines without GwPriority pick the first network in name order, so on those
- * engines the task is rejected if that is a local-driver network such as macvlan.
+ * replies through an overlay network. Engines without GwPriority always use the network whose name sorts first. On
+ * those engines, the task is rejected if that network has a local driver such as macvlan.
  */
 function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
   const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");

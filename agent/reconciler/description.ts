@@ -6,7 +6,10 @@ import type { EngineInfo } from "./docker.ts";
 
 const NANO_PER_CPU = 1_000_000_000;
 
-/** Source: moby daemon/cluster/executor/container/executor.go Describe. */
+/**
+ * Builds the node's description from the engine's info. Source: moby daemon/cluster/executor/container/executor.go
+ * Describe.
+ */
 export function nodeDescription(info: EngineInfo): NodeDescription {
   const plugins = (["Log", "Network", "Volume"] as const).flatMap((type) =>
     [...(info.plugins[type] ?? [])].sort().map((name) => ({ Type: type, Name: name })),

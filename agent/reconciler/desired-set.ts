@@ -56,8 +56,8 @@ export function createDesiredSet(journal: LocalStore): DesiredSet {
 }
 
 /**
- * Returns the new assignment, but keeps the task's known desired state if the new one would be a step backwards. After
- * a leader change, the new leader may ask to keep running a task that is already being stopped
+ * Returns the new assignment, without letting a task's desired state move backwards (for example from `shutdown` to
+ * `running`). This is needed because a new leader may ask to keep running a task that is already being stopped
  * (core/dispatcher/withdrawal.ts).
  */
 function withMonotonicState(

@@ -123,7 +123,10 @@ const STOP_MARGIN_MS = 30_000;
 /** A pull fails if it makes no progress for this long. */
 const PULL_STALL_TIMEOUT_MS = 300_000;
 
-/** @param socketPath the engine's socket, such as /var/run/docker.sock. */
+/**
+ * Creates the reconciler's Docker Engine client.
+ * @param socketPath the engine's socket, such as /var/run/docker.sock.
+ */
 export function createDocker(
   socketPath: string,
   { pullSilenceMsMax = PULL_STALL_TIMEOUT_MS } = {},

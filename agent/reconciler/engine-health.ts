@@ -1,7 +1,7 @@
 /**
- * Decides whether the Docker Engine is down. An outage begins when two pings in a row fail, or when attempts to read
- * the state of containers and networks have failed for FAILING_MS. It ends when both a ping and a subsequent read of
- * that state succeed.
+ * Decides whether the Docker Engine is down. An outage begins when two pings in a row fail. It also begins when reading
+ * the state of containers and networks has kept failing for FAILING_MS. The outage ends when a ping succeeds and a
+ * later read succeeds too.
  */
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
 import { crash } from "../../core/threads/crash.ts";
@@ -25,8 +25,8 @@ export function startEngineHealth(options: {
   probes: Pick<LivenessProbes, "pingEngine">;
   onChange(outage: EngineOutage | undefined): void;
   /**
-   * Called when the engine responds to pings again. The caller should then reread the engine's state, which ends the
-   * outage if it succeeds.
+   * Called when the engine responds to pings again. The caller should then read the engine's state again. The outage
+   * ends when that read succeeds.
    */
   onReachable(): void;
 }): EngineHealth {
@@ -47,7 +47,7 @@ export function startEngineHealth(options: {
   };
   const ping = async () => {
     clearTimeout(timer);
-    // Ping twice, because the first ping also times out when this process, not the engine, was suspended.
+    // Ping twice before reporting an outage. The first ping can time out merely because this process was suspended.
     const failure = (await probes.pingEngine()) && (await probes.pingEngine());
     inFlight = undefined;
     if (isStopped) return;

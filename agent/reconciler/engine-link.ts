@@ -31,17 +31,17 @@ const RETRY_MS_MAX = 5_000;
 
 export type EngineLink = {
   /**
-   * Opens the event stream if needed, and refreshes the node's description if it is due. Returns true if it had to
-   * reconnect, in which case all cached engine state may be stale.
-   * @throws {ClusterError} unavailable, docker.
+   * Opens the engine's event stream if needed, and refreshes the node's description when a refresh is due. Returns true
+   * if the stream had to be reopened. All cached engine state may then be stale.
+   * @throws {ClusterError} with code `unavailable` if the engine is unreachable, or `docker` if it returns an error.
    */
   ready(): Promise<boolean>;
   platform(): ExecuteInput["platform"];
   /** Returns the engine's data directory, or undefined until the engine has responded. */
   dataDir(): string | undefined;
   /**
-   * Describes this node, using the last known values if the engine does not respond in time.
-   * @throws {ClusterError} unavailable or docker, if no values are known.
+   * Returns this node's description. It uses the last known values if the engine does not respond in time.
+   * @throws {ClusterError} with code `unavailable` or `docker` if the engine call fails and no values are known.
    */
   describe(): Promise<NodeDescription>;
   /** Records a failed attempt to read the engine's state, and returns the delay before the next attempt. */

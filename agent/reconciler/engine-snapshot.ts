@@ -29,9 +29,10 @@ export const RESYNC_PERIOD_MS = 10_000;
 
 export type EngineSnapshot = {
   /**
-   * Takes a new snapshot. Tasks whose engine operation has finished may then start their next one. Returns the tasks
-   * whose containers could not be inspected, and the time at which the next snapshot is due.
-   * @throws {ClusterError} if the engine's state cannot be read. The previous snapshot then stays in place.
+   * Takes a new snapshot of the engine's state. After this, a task whose engine operation has finished may start its
+   * next operation. Returns the tasks whose containers could not be inspected, and the time at which the next snapshot
+   * is due.
+   * @throws {ClusterError} if the engine's state cannot be read. The previous snapshot is then kept.
    */
   refresh(
     clusterId: string,
@@ -39,8 +40,8 @@ export type EngineSnapshot = {
   /** Returns the latest snapshot. */
   seen(): Observed;
   /**
-   * Returns the plugin that this operation acts on, or undefined if the task is not a plugin task. For a `prepare`
-   * operation, also records that the task owns the plugin.
+   * Returns the plugin that `step` acts on, or undefined if its task is not a plugin task. For a `prepare` step, also
+   * records that the task owns the plugin.
    */
   pluginOf(step: EngineStep): { name: string; isOwn: boolean } | undefined;
 };

@@ -19,7 +19,8 @@ export function engineIsolation(info: {
 }): EngineIsolation {
   const has = (name: string) =>
     (info.SecurityOptions ?? []).some((option) => option.split(",").includes(`name=${name}`));
-  // The API reports the mapping only in the name of the data directory: /var/lib/docker/<uid>.<gid>.
+  // The Engine API reveals the remapped UID and GID only in the name of the data directory:
+  // /var/lib/docker/<uid>.<gid>.
   const root = has("userns") ? /\/(\d+)\.(\d+)$/.exec(info.DockerRootDir ?? "") : null;
   return {
     ...(root ? { remappedRoot: { uid: Number(root[1]), gid: Number(root[2]) } } : {}),

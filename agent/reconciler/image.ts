@@ -26,8 +26,8 @@ export type Images = {
   /**
    * Resolves when the image is present.
    * @param onFetch called when the task has to wait for a pull.
-   * @throws {ClusterError} docker, with a message such as `No such image: x:latest`, when the image cannot be pulled;
-   * unavailable when the engine is down.
+   * @throws {ClusterError} with code `docker` if the image cannot be pulled (for example `No such image: x:latest`), or
+   * `unavailable` if the engine is down.
    */
   ensure(
     spec: Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">,
@@ -38,7 +38,7 @@ export type Images = {
 export type ImageOptions = {
   /** How long a task waits for the registry's first response if the image is already present locally. */
   silenceMaxMs?: number;
-  /** For this long after a failed pull, a present image is used without contacting the registry. */
+  /** For this long after a failed pull, the local copy of the image is used without contacting the registry. */
   failureMemoryMs?: number;
   nowMs?: () => number;
   /** Fetches the image through the cache that nodes on the same LAN share, before the engine pulls it. */

@@ -21,8 +21,7 @@ const EXPECTED_MS = 60_000;
 const UNKNOWN_MS = 5_000;
 const UNKNOWN_ANY_MS = 1_000;
 /**
- * If a port is still closed this long after the container started, it is recorded as a port that the task does not
- * listen on.
+ * If a port is still closed this long after the container started, shoal concludes that the task does not listen on it.
  */
 const CLOSED_AFTER_MS = 30_000;
 /** The maximum number of ports checked for a service that publishes a large range, such as for VoIP or FTP. */
@@ -53,8 +52,8 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
 }
 
 /**
- * Returns the ports that the task does not listen on yet and how long to wait for them, or `undefined` once the task
- * counts as ready.
+ * Returns the ports on which the task is not listening yet, and how long to wait for them. Returns `undefined` once the
+ * task counts as ready.
  */
 export function listenWait(
   task: Task,
@@ -89,9 +88,10 @@ function isOpen(port: string, openPorts: readonly string[]): boolean {
 }
 
 /**
- * Returns which of the task's ports have been seen open, by merging the container's currently open ports into the
- * earlier result (`before`). A port that was ever open stays marked as open. The next task in the same slot uses this
- * history to decide how long to wait for its ports. Returns `undefined` while nothing is known.
+ * Returns which of the task's ports have ever been seen open. It merges the container's currently open ports into the
+ * earlier result (`before`). Returns `undefined` while nothing is known.
+ *
+ * The next task in the same slot uses this history to decide how long to wait for its own ports to open.
  */
 export function portsSeen(
   task: Task,

@@ -38,9 +38,11 @@ const STARTS_MAX = 100;
 export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefined;
 
 /**
- * Decides whether this node restarts an exited task on its own. Returns the task's updated record if it restarts now,
- * the time at which to restart it if that is later, or `undefined` if it is not restarted. `fromMs` is the earliest
- * allowed restart time, and `aheadMs` is how far the host's clock is ahead of the cluster's.
+ * Decides whether this node restarts an exited task without a manager. Returns one of:
+ * - The task's updated record, to restart it now.
+ * - A time, to restart it later.
+ * - `undefined`, to leave it stopped.
+ * `fromMs` is the earliest allowed restart time. `aheadMs` is how far the host's clock is ahead of the cluster's.
  */
 export function planLocalRestart(
   task: AssignedTask,
@@ -110,8 +112,8 @@ export function planLocalRestart(
 function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
-  // Do not restart a task whose exit the managers have already handled. The exception is a cron run that this node
-  // started on its own (`again.runAtMs`), which the managers do not know about.
+  // Do not restart a task if the managers have already handled its exit. The exception is a cron job run that this node
+  // started while offline (`again.runAtMs`), because the managers do not know about that run.
   if (isTaskDead(task.status.state) && again?.runAtMs === undefined) return undefined;
   // If a host reboot stopped the task, ignore its exit code when applying the restart policy, as the managers would.
   // For a job the exit code still counts, because the job may have finished.
@@ -124,8 +126,8 @@ function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs 
 }
 
 /**
- * Returns the end time to store in the task's record when a job's run ends, or no fields if the task is not a job.
- * `clusterMs` is the current estimate of the cluster's time.
+ * Returns the field that records when a job's run ended, for the task's local record. Returns an empty object if the
+ * task is not a job. `clusterMs` is the current estimate of the cluster's time.
  */
 export function jobRunEnded(
   task: Task,
@@ -150,8 +152,8 @@ function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixM
 }
 
 /**
- * Returns the status to send to the managers. If this node has started a further cron run on its own, the task is
- * reported as complete, because the run that the managers scheduled has finished.
+ * Returns the status to send to the managers. A disconnected node may have started a cron job's next run by itself. The
+ * task is then reported as complete, because the run that the managers scheduled has finished.
  */
 export function reportedStatus({ status, again }: TaskRecord): TaskStatus {
   if (again?.runAtMs === undefined || isTaskDead(status.state)) return status;

@@ -71,8 +71,8 @@ const STEPS: readonly MigrationStep[] = [
 
 /**
  * Opens or creates `node.db` in `dir`. A corrupt file is moved aside and replaced with an empty database.
- * @param keyPath the key file that encrypts secrets. The agent keeps it next to the node's TLS key.
- * @throws {ClusterError} failed-precondition when the file was written by a newer version of shoal.
+ * @param keyPath the file with the key that encrypts secrets. The agent keeps it next to the node's TLS key.
+ * @throws {ClusterError} with code `failed-precondition` if a newer version of shoal wrote the database.
  */
 export function openLocalStore(dir: string, keyPath = join(dir, "node.key")): LocalStore {
   mkdirSync(dir, { recursive: true });

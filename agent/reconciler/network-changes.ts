@@ -11,16 +11,16 @@ import type { Observed } from "./observed.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 
 /**
- * The initial retry delay, which doubles with each attempt. It is short because a removal usually fails only until the
- * engine has released the endpoints of a container that just exited.
+ * The initial retry delay, which doubles with each attempt. It is short because most failures are brief: a network
+ * cannot be removed until the engine has released the endpoints of a container that just exited.
  */
 const RETRY_MS = 250;
 const RETRY_MS_MAX = 5_000;
 
 export type NetworkChanges = {
   /**
-   * Starts creating or removing a network, unless that is already in progress. If the previous attempt's backoff has
-   * not elapsed, returns the time of the next attempt instead.
+   * Starts creating or removing a network, unless that is already in progress. If it is too early to retry after a
+   * failed attempt, starts nothing and returns the time of the next retry.
    */
   begin(id: NetworkId, change: () => Promise<void>): UnixMs | undefined;
   /** Returns true if a change to this network is in progress. */
@@ -35,8 +35,8 @@ export type NetworkChanges = {
    */
   notifyMesh(seen: Observed): void;
   /**
-   * Makes the next `notifyMesh` call send the list even if it is unchanged, because a restarted engine may have
-   * recreated the bridges.
+   * Makes the next `notifyMesh` call send the list of networks even if it is unchanged. This is needed after an engine
+   * restart, which may recreate the bridges.
    */
   forceNotify(): void;
   /** Resets every backoff, so that failed changes are retried immediately. */
@@ -51,8 +51,8 @@ export function createNetworkChanges(options: {
   const { nowMs, output, onEnd } = options;
   const busy = new Set<NetworkId>();
   /**
-   * For each network, the number and time of the create or remove attempts that have not taken effect yet. Used for the
-   * backoff.
+   * The retry backoff state of each network: how many create or remove attempts have had no effect yet, and when the
+   * last one ended.
    */
   const tries = new Map<NetworkId, { count: number; atMs: UnixMs }>();
   let told: string | undefined;

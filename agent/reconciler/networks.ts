@@ -114,7 +114,7 @@ export function conflictsWithNetwork(
 
 /**
  * Creates the engine network for a swarm-scoped network with a local driver, such as macvlan.
- * @throws {ClusterError} docker if the config-only network is missing or the engine rejects the network.
+ * @throws {ClusterError} with code `docker` if the config-only network is missing or the engine rejects the network.
  */
 async function createLocal(docker: Docker, network: Network, clusterId: string): Promise<void> {
   if (await isPresent(docker, network, clusterId)) return;
@@ -153,8 +153,8 @@ async function createLocal(docker: Docker, network: Network, clusterId: string):
 }
 
 /**
- * Returns the IPAM settings of a config-only network. From version 29 on, the engine shows these settings only on
- * networks created from the config-only network, so a temporary network is created, inspected and removed.
+ * Returns the IPAM settings of a config-only network. Docker Engine 29 and later show these settings only on networks
+ * created from it. The function therefore creates a temporary network, inspects it and removes it.
  */
 async function addressesOf(
   docker: Docker,

@@ -1,12 +1,13 @@
 /**
- * Maintains a cache of the engine's containers and networks; each refresh of the cache is called an observation.
- * Everything is listed at startup and periodically after that. In between, only the objects affected by an engine event
- * or by shoal's own calls are inspected, because a full listing gets slower as the number of containers grows. Events
- * only mark objects as stale; they never trigger actions directly.
+ * Maintains a cache of the engine's containers and networks. Each refresh of the cache is called an observation.
+ *
+ * A full listing gets slower as the number of containers grows, so it runs only at startup and at intervals. In
+ * between, only stale objects are inspected. An object becomes stale when an engine event or one of shoal's own calls
+ * affects it. Events never trigger actions directly.
  *
  * A container belongs to shoal if it has this cluster's label and is named after its task. The label alone is not
- * enough, because an image committed from a task's container carries it too. A container that shoal already knows still
- * belongs to it after a rename.
+ * enough, because an image committed from a task's container carries it too. A known container still belongs to shoal
+ * after it is renamed.
  */
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
@@ -36,10 +37,10 @@ export type Observation = Observed & {
 
 export type Observer = {
   /**
-   * Refreshes the stale containers and networks, and returns the current state. `busyTaskIds` are the tasks with an
-   * engine call in progress. Their containers are skipped, because the engine blocks an inspection until the
-   * container's start or stop has finished.
-   * @throws {ClusterError} unavailable or docker if the engine's state cannot be read.
+   * Inspects the containers and networks that are marked stale, and returns the current state. Skips the containers of
+   * `busyTaskIds`, the tasks that have an engine call in progress. Inspecting those would block until their start or
+   * stop has finished.
+   * @throws {ClusterError} with code `unavailable` or `docker` if the engine's state cannot be read.
    */
   observe(clusterId: string, busyTaskIds?: ReadonlySet<string>): Promise<Observation>;
   /** Marks a container, by ID or name, to be inspected by the next `observe` call. `taskId` is its task, if known. */
@@ -71,8 +72,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   /** The containers to inspect in the next `observe` call. */
   const stale: References = new Map();
   /**
-   * The containers whose inspection has no result yet, because it is queued, in flight or has failed. A failed
-   * inspection is repeated at the next full listing.
+   * The containers that have no inspect result yet, because the request is queued, in flight or failed. A failed
+   * request is retried the next time all containers are listed.
    */
   const open: References = new Map();
   const asked = new Set<string>();
@@ -113,8 +114,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) ends.delete(id);
   };
   /**
-   * Removes the containers that can be inspected now from `stale`, and returns them. It skips containers whose task has
-   * an engine call in progress, and containers that are already being inspected.
+   * Removes the containers that are ready for inspection from the `stale` map, and returns them. A container is not
+   * ready if it is already being inspected, or if its task has an engine call in progress.
    */
   const takeStale = (busyTaskIds: ReadonlySet<string>) => {
     const refs: string[] = [];
@@ -142,7 +143,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
         else noteGone(ref);
         open.delete(ref);
       } catch (error) {
-        // This error affects a single container, so continue with the others.
+        // If the error affects only this container, skip it and continue with the others.
         if (error instanceof ClusterError && (!isEngineUnavailable(error) || isEngineSlow(error)))
           return;
         stale.set(ref, open.get(ref));
@@ -208,8 +209,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
       return {
         containers: containersByTask(seen, isKnown),
         networks,
-        // Fall back to the cached container's task ID, because the task may not have been known when the inspection
-        // started.
+        // If the task was unknown when the inspection started, take its ID from the cached container.
         unansweredTaskIds: new Set(
           [...open].flatMap(([ref, taskId]) => taskId ?? seen.get(ref)?.taskId ?? []),
         ),
@@ -218,7 +218,9 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   };
 }
 
-/** Indexes the containers by task ID. If a task has several, prefers the container named in its last status. */
+/**
+ * Indexes the containers by task ID. If a task has several containers, prefers the one named in the task's last status.
+ */
 function containersByTask(
   seen: ReadonlyMap<string, ObservedContainer>,
   isKnown: ObserverDeps["isKnown"],

@@ -11,7 +11,10 @@ export type ObservedContainer = {
   state: "created" | "running" | "exited";
   pid: number;
   exitCode: number;
-  /** Present if the kernel killed one of its processes for lack of memory. `limitBytes` is 0 without a limit. */
+  /**
+   * Present if the kernel killed one of the container's processes for lack of memory. `limitBytes` is 0 if the
+   * container has no memory limit.
+   */
   oomKill?: { limitBytes: number };
   /** Absent if the container was never started. */
   startedAtMs?: UnixMs;

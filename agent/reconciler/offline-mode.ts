@@ -8,7 +8,9 @@ import type { UnixMs } from "../../core/ids.ts";
 const OFFLINE_AFTER_MS = 5_000;
 
 export type OfflineMode = {
-  /** Returns when offline mode starts or started, or undefined while a manager is reachable. */
+  /**
+   * Returns the start time of offline mode, which may be in the future. Returns undefined while a manager is reachable.
+   */
   fromMs(): UnixMs | undefined;
   /** Returns when contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
@@ -17,7 +19,9 @@ export type OfflineMode = {
   managersLost(): boolean;
 };
 
-/** Starts in the disconnected state, because a new agent has not reached a manager yet. */
+/**
+ * Creates the tracker for offline mode. It starts as disconnected, because a new agent has not reached a manager yet.
+ */
 export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
   let lostAtMs: UnixMs | undefined = nowMs();
   const since = () => {

@@ -12,13 +12,13 @@ import type { TaskRecords } from "./task-records.ts";
 
 export type OfflineReports = {
   /**
-   * In offline mode, publishes which local tasks can receive traffic, if that has changed. If the managers are
-   * unreachable but offline mode has not started yet, returns the time at which it will.
+   * Publishes which local tasks can receive traffic, if the node is in offline mode and that list has changed. If the
+   * managers are unreachable but offline mode has not started yet, returns the time at which it will start.
    */
   publishServing(): UnixMs | undefined;
   /**
-   * Publishes the names of the services that must be running before local tasks can restart after a reboot, if the list
-   * has changed.
+   * After a reboot, local tasks wait for the services they depend on. This method publishes the names of those services
+   * if the list has changed.
    */
   publishAwaited(): void;
   /**

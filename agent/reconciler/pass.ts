@@ -35,8 +35,8 @@ export type PassInputs = {
   aheadMs: number;
   elsewhere: readonly RemoteTask[] | undefined;
   /**
-   * Present while the node is removing everything to leave the cluster. Called once no container, network or stored
-   * task state is left.
+   * Set while the node is cleaning up to leave the cluster. It is called once all containers, networks and stored task
+   * state are gone.
    */
   onWiped: (() => void) | undefined;
 };
@@ -122,8 +122,8 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   };
 
   /**
-   * Applies the planned steps that only update or delete a task's stored status, and plans again until none are left.
-   * Returns the final plan, which contains only steps that call the engine.
+   * Applies the planned steps that only update or delete a task's stored status, and replans until no such steps
+   * remain. Returns the final plan. All of its steps call the engine.
    */
   const reportAll = (input: PlanInput) => {
     let plan = planTasks(input);

@@ -117,8 +117,8 @@ function offlineStopAtMs(task: Task, { records, lostAtMs }: PlanInput): UnixMs |
   if (lostAtMs === undefined) return undefined;
   const afterMs = stopsAfterMs(task.serviceLabels);
   if (afterMs === undefined) return undefined;
-  // Use the earlier of the two times. The task's record has the time stored by a previous agent process, if contact
-  // with the managers was lost before the agent restarted.
+  // Use the earlier of the two times at which contact with the managers was lost. The time in the task's record was
+  // stored by a previous agent process, and is set if contact was lost before the agent restarted.
   return Math.min(records.get(task.id)?.lostAtMs ?? lostAtMs, lostAtMs) + afterMs;
 }
 
@@ -172,7 +172,10 @@ export function planNetworks(
     if (attached.has(name)) used.add(networkId);
   }
   const plan: NetworkPlan = { create: [], remove: [], lastUsedMs: new Map() };
-  /** Old networks whose name or subnet a new network needs. They are removed without the usual delay. */
+  /**
+   * The IDs of old networks that hold a name or subnet needed by a new network. They are removed without the usual
+   * delay.
+   */
   const awaitedIds = new Set<string>();
   for (const id of used) {
     const network = input.networks.get(id);

@@ -73,8 +73,8 @@ export function hasNoPlugins(
 }
 
 /**
- * Finds the tasks that take over an installed plugin from a previous task, and returns their records updated to name
- * that plugin.
+ * Finds the tasks that take over an installed plugin from a previous task. Returns the records of those tasks, with the
+ * plugin's name filled in.
  */
 export function takenOverPlugins(
   plugins: readonly EnginePlugin[],
@@ -182,9 +182,9 @@ function isFrom({ reference }: EnginePlugin, { remote }: PluginSpec): boolean {
 }
 
 /**
- * Installs or updates the plugin to match the spec, leaving it disabled. `isOwn` is true if shoal may modify an
+ * Installs or updates the plugin to match the spec, and leaves it disabled. `isOwn` is true if shoal may modify an
  * existing plugin of that name.
- * @throws {ClusterError} docker when the engine rejects a call, privileges are missing or the name is taken.
+ * @throws {ClusterError} with code `docker` if the engine rejects a call, privileges are missing or the name is taken.
  */
 export async function preparePlugin(
   plugins: Plugins,

@@ -1,7 +1,7 @@
 /**
- * Polls starting containers to see which ports they listen on, and stops once they do. The interval grows with the
- * container's age, so readiness is detected with a delay of at most a fifth of the container's startup time. A
- * container that never listens costs about 40 polls in the first 30 s, and about 40 more over the next day.
+ * Polls each starting container until it listens on its ports. The interval grows with the container's age, so polling
+ * adds at most a fifth to the startup time. A container that never listens is polled about 40 times in the first 30 s,
+ * and about 40 more times over the next day.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";
@@ -14,9 +14,9 @@ const PERIOD_MS_MIN = 50;
 /** The poll interval, as a fraction of the time since the container started. */
 const PERIOD_SHARE = 0.15;
 /**
- * If nothing is known about the ports of the slot's previous task, the container is polled promptly for this long after
- * its start, even once it counts as running. If the service is updated soon, the replacement task then knows which
- * ports to wait for.
+ * For this long after a container starts, its ports are polled promptly, even if its task already counts as running.
+ * This applies only if nothing is known about the previous task's ports. If the service is updated soon, the results
+ * tell the replacement task which ports to wait for.
  */
 const YOUNG_MS = 30_000;
 
@@ -68,7 +68,7 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
   };
 }
 
-/** Returns true if a running task still has an expected port that was never seen open. */
+/** Returns true if the task is running but has not yet been seen listening on one of its expected ports. */
 function needsPolling(
   task: Task,
   record: TaskRecord | undefined,

@@ -22,10 +22,10 @@ export type ProcessWatch = {
    */
   track(containers: Observed["containers"]): void;
   /**
-   * If containers have newly exited, checks that the cause was not an engine shutdown. This needs a fresh ping, because
-   * the engine keeps responding on open connections while it stops its containers.
-   * @throws {ClusterError} unavailable if the engine is shutting down. The process watch's own timer then updates these
-   * tasks.
+   * Checks whether an engine shutdown caused any new container exits. The check pings the engine over a new connection,
+   * because existing connections keep working while the engine stops its containers.
+   * @throws {ClusterError} with code `unavailable` if the engine is shutting down. The periodic process check then
+   * updates the affected tasks.
    */
   confirmExits(containers: Observed["containers"]): Promise<void>;
   stop(): void;
@@ -37,7 +37,9 @@ export function startProcessWatch(options: {
   records: TaskRecords;
   engine: Pick<EngineLink, "outage" | "probe" | "hasStopped" | "hasLiveRestore">;
   nowMs(): number;
-  /** Called after each check that reported a status, and after every check during an outage. */
+  /**
+   * Called after a process check that reported a task status. During an engine outage, it is called after every check.
+   */
   onChecked(): void;
 }): ProcessWatch {
   const { probes, set, records, engine } = options;
@@ -46,8 +48,8 @@ export function startProcessWatch(options: {
 
   const hasExited = ({ process }: TaskRecord) => {
     if (!process) return false;
-    // While the engine is up, the cheap check that the PID exists is enough. If it misses an exit (a zombie or a reused
-    // PID), the engine reports that exit.
+    // While the engine is up, it is enough to check that the PID exists. This cheap check misses zombies and reused
+    // PIDs, but the engine reports those exits.
     if (!engine.outage() && probes.hasPid(process.pid)) return false;
     return probes.hasExited(process);
   };

@@ -12,14 +12,15 @@ export type ReconcilerInput =
   | {
       type: "init";
       engineSocket: string;
-      /** The agent's API socket, which replaces the engine's socket in services that mount it. */
+      /** The agent's API socket. A service that mounts the engine's socket gets this socket instead. */
       apiSocket?: string;
       /** The directory that holds node.db. */
       dir: string;
     }
   /**
-   * Updates the node's assignments: settings, tasks, networks, secrets, configs and the endpoints of standalone
-   * containers. Other kinds are ignored. With `isComplete`, `put` replaces all assignments. There is no response.
+   * Updates this node's assignments, the desired state that the leader sends. The reconciler uses only settings, tasks,
+   * networks, secrets, configs and the endpoints of standalone containers. If `isComplete` is true, `put` replaces all
+   * earlier assignments. There is no response.
    */
   | { type: "assignments"; isComplete: boolean; put: AssignmentItem[]; removed: string[] }
   /** Requests the node's description. The response is `description`, or an error from the engine. */
@@ -30,9 +31,8 @@ export type ReconcilerInput =
    */
   | { type: "use"; past?: string }
   /**
-   * Asks whether the network that a standalone container is attaching to is now protected from removal. Until the
-   * reconciler has received the attachment from the leader, it may remove the network as unused. The response is
-   * `kept`.
+   * Asks whether the reconciler has received a standalone container's network attachment from the leader. Until it has,
+   * it may remove the attachment's network as unused. The response is `kept`.
    */
   | { type: "is-kept"; attachmentId: string }
   /**
@@ -47,7 +47,8 @@ export type ReconcilerInput =
   /** Reports how far this host's clock differs from the cluster's time, which cron schedules are based on. */
   | { type: "clock"; error: ClockError | undefined }
   /**
-   * Reports the state of other nodes' tasks, for the services that the reconciler asked about in an `awaited` message.
+   * Reports the state of tasks on other nodes. It covers only the services that the reconciler listed in an `awaited`
+   * message.
    */
   | { type: "elsewhere"; tasks: RemoteTask[] }
   /** Reports whether other nodes at this site (the same LAN) can supply images. */
@@ -55,8 +56,8 @@ export type ReconcilerInput =
   /** Sent in response to `image-wanted`, once the registry has resolved the image reference. */
   | { type: "image-answered"; id: number }
   /**
-   * Sent in response to `image-wanted`, once the image cache shared by the nodes on this LAN has supplied the layers.
-   * The engine can now pull the image.
+   * Responds to `image-wanted` once the image's layers have been fetched from the LAN's shared image cache. The engine
+   * can now pull the image.
    */
   | { type: "image-seeded"; id: number }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
@@ -112,8 +113,8 @@ export type ReconcilerOutput =
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
   /**
-   * An engine outage has begun, or has ended (`outage` is undefined). The node's description includes the current
-   * outage.
+   * A Docker Engine outage has begun or ended. `outage` is undefined if it has ended. The node's description also
+   * reports the current outage.
    */
   | { type: "engine-outage"; outage: EngineOutage | undefined }
   /** The node's description has changed, for example because the engine restarted with another version or labels. */

@@ -1,13 +1,16 @@
 /**
- * Tracks from the engine's progress lines whether an image pull is still downloading. The timeout for a stalled pull
- * applies only during the download. Up to version 27, an engine with the containerd image store reports no progress
- * while it unpacks layers, which can take minutes.
+ * Reads the engine's progress lines to tell whether an image pull is still downloading. The stall timeout applies only
+ * while it is downloading, because unpacking can take minutes without any progress lines. This affects engines up to
+ * version 27 that use the containerd image store.
  */
 
 /** The fields that shoal reads from a progress line of POST /images/create. */
 export type PullLine = { id?: string; status?: string };
 
-/** A progress line that reports an error. Engines before 29 set `error`; `errorDetail` replaces it. */
+/**
+ * A line of pull progress that reports an error. Docker Engine before version 29 sets `error`. The `errorDetail` field
+ * is its replacement.
+ */
 export type FailedLine = { error?: string; errorDetail?: { message?: string } };
 
 export function failureIn(line: FailedLine): string | undefined {

@@ -15,7 +15,8 @@ export function isFirstSinceBoot(path: string): boolean {
     writeFileSync(path, "", { flag: "wx" });
     return true;
   } catch {
-    // The marker exists or cannot be created. In both cases, exits are treated as ordinary failures.
+    // The boot marker file already exists or cannot be created. Assume that the host did not reboot, so container exits
+    // count as ordinary failures.
     return false;
   }
 }

@@ -55,7 +55,7 @@ export type Reconciler = {
   assignments(change: { isComplete: boolean; put: AssignmentItem[]; removed: string[] }): void;
   /**
    * Returns the node's description.
-   * @throws {ClusterError} unavailable if the engine is unreachable and no earlier description is stored.
+   * @throws {ClusterError} with code `unavailable` if the engine is unreachable and no earlier description is stored.
    */
   describe(): Promise<NodeDescription>;
   /** Returns the task containers that were running when the engine's state was last read. */
@@ -63,8 +63,8 @@ export type Reconciler = {
   /** Returns the engine's data directory, or undefined until the engine has responded. */
   engineDataDir(): string | undefined;
   /**
-   * Returns true if the reconciler has received this attachment of a standalone container, and so will not remove its
-   * network as unused.
+   * Returns true if the reconciler knows about this network attachment of a standalone container. It then does not
+   * remove the attachment's network as unused.
    */
   keepsNetworkOf(attachmentId: string): boolean;
   /** Reports every task's status again. Called after the agent has connected to a manager. */
@@ -72,8 +72,8 @@ export type Reconciler = {
   /** Records that no manager is reachable. */
   managersLost(): void;
   /**
-   * Updates the known state of tasks on other nodes. After a reboot, local tasks that depend on those tasks wait for
-   * them before restarting.
+   * Updates the known state of tasks on other nodes. After a reboot, a local task uses this state to wait for its
+   * dependencies before it restarts.
    */
   runsElsewhere(tasks: readonly RemoteTask[]): void;
   /**
@@ -82,14 +82,16 @@ export type Reconciler = {
   followClock(error: ClockError | undefined): void;
   /**
    * Removes all task containers and networks, then clears node.db.
-   * @throws {ClusterError} deadline if a container or network could not be removed in time. The task records in node.db
-   * are then kept.
+   * @throws {ClusterError} with code `deadline` if a container or network could not be removed in time. The task
+   * records in node.db are then kept.
    */
   wipe(): Promise<void>;
   stop(): Promise<void>;
 };
 
-/** Requests to wake the reconciler loop within this time are combined into one iteration. */
+/**
+ * The reconciler loop waits this long after a wake-up request, so that several requests are handled in one iteration.
+ */
 const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
@@ -161,8 +163,8 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     engineDataDir: engine.dataDir,
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);
-      // Return false while an operation on the network is in progress: it may be a removal that was started before the
-      // attachment was known.
+      // Return false while an operation on the network is in progress. That operation may be removing the network, if
+      // it started before the container's attachment was known.
       return networkId !== undefined && !networks.isBusy(networkId);
     },
     reportAll: () => {
@@ -181,8 +183,8 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     },
     followClock: (error) => {
       inputs.aheadMs = Math.round(error?.aheadMs ?? 0);
-      // If the clock offset is only a guess, limit it so that the estimated cluster time is not earlier than the last
-      // known cron run.
+      // If the clock offset is only a guess, cap it. The estimated cluster time must not be earlier than the last known
+      // run of a cron job.
       if (error?.isGuess)
         inputs.aheadMs = Math.min(inputs.aheadMs, nowMs() - lastKnownRunMs(records.all));
       wake();
@@ -229,8 +231,9 @@ function notWiped({ containers, networks }: Observed): ClusterError {
 }
 
 /**
- * Calls `pass` when the loop is woken, at the time that the previous call returned, and at least every
- * RESYNC_PERIOD_MS. Calls never overlap. If a call fails, `onFailure` returns the delay before the retry.
+ * Runs `pass` in a loop. Each call returns the time of the next call. The next call happens earlier if the loop is
+ * woken, and after RESYNC_PERIOD_MS at the latest. Calls never overlap. If a call fails, `onFailure` returns the delay
+ * before the retry.
  */
 function startLoop(
   pass: () => Promise<UnixMs | undefined>,

@@ -20,7 +20,11 @@ import { openSealed, SEAL_KEY_BYTES, sealBytes } from "../../net/pki/seal.ts";
 
 export type ItemSealer = {
   encode(item: AssignmentItem): string;
-  /** @throws {ClusterError} internal when the key has changed; SyntaxError when the stored value is not JSON. */
+  /**
+   * Decodes a stored item.
+   * @throws {ClusterError} with code `internal` if the encryption key has changed.
+   * @throws {SyntaxError} if the stored value is not JSON.
+   */
   decode(itemKey: string, stored: string): AssignmentItem;
 };
 
@@ -51,8 +55,8 @@ function isSecret(item: AssignmentItem): boolean {
 }
 
 /**
- * Reads the key file, or creates it. A file of the wrong length is replaced: it comes from an interrupted write, so
- * nothing was ever encrypted with it.
+ * Reads the key file, or creates it. A file of the wrong length is replaced. This is safe because such a file comes
+ * from an interrupted write, so its key was never used.
  */
 function readOrMakeKey(path: string): Uint8Array {
   try {

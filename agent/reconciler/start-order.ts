@@ -21,9 +21,7 @@ export type RemoteTask = { serviceName: string; isServing: boolean };
 type Known = {
   tasks: ReadonlyMap<string, Task>;
   records: ReadonlyMap<string, TaskRecord>;
-  /**
-   * The tasks on other nodes that belong to services which local tasks depend on. Absent until those tasks are known.
-   */
+  /** The tasks on other nodes of the services that local tasks depend on. Absent until they are known. */
   elsewhere?: readonly RemoteTask[] | undefined;
 };
 
@@ -38,8 +36,8 @@ export function awaitedServices({ tasks, records }: Known): string[] {
 }
 
 /**
- * If a service that the task depends on is not running yet, returns the time until which the task's restart is delayed.
- * Otherwise returns undefined.
+ * Returns the time until which the task's restart is delayed because a service that it depends on is not running yet.
+ * Returns undefined if the task need not wait.
  */
 export function heldUntilMs(
   task: Task,

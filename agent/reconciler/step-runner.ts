@@ -24,8 +24,8 @@ export type StepRunner = {
    */
   begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): void;
   /**
-   * Returns the steps that have finished since the last call. Their tasks cannot start another step until `observed` is
-   * called.
+   * Returns the task operations (steps) that have finished since the last call. A task cannot start its next step until
+   * `observed` has been called for it.
    */
   takeEnded(): FinishedStep[];
   /** Undoes `takeEnded`. Called if the engine's state could not be read afterwards. */
@@ -34,7 +34,7 @@ export type StepRunner = {
    * Records that the task's container was inspected after its step finished, so that the task can start its next step.
    */
   observed(ended: FinishedStep, isKnown: boolean): void;
-  /** Aborts the `prepare` operations in progress, such as image pulls, of tasks that should no longer run. */
+  /** Aborts the running `prepare` operation (such as an image pull) of each task that should no longer run. */
   abortUnwanted(wanted: DesiredNodeState): void;
   /**
    * Clears the retry backoff of failed `prepare` operations, because a missing network, secret or config may now be
@@ -52,8 +52,8 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     const last = attempts.get(taskId);
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();
-    // Record the attempt even if it succeeded. If the same operation is needed again, it had no effect, and the retry
-    // needs a backoff.
+    // Record the operation even if it reported success. If the same operation is needed again, this one had no effect,
+    // so the retry must back off.
     attempts.set(taskId, {
       step: step.type,
       message:

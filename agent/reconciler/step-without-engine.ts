@@ -11,20 +11,20 @@ import { shouldRun } from "../../core/placement/slot.ts";
 import { ENDED_WITH_ENGINE, type TaskRecord } from "./task-step.ts";
 
 /**
- * How long after a container's process exits the task is reported with `hasExited`, which removes it from the load
- * balancers. A working engine reports the exit within this time, so the extra status update is usually not needed.
+ * The delay between a container process's exit and reporting its task with `hasExited`. That flag removes the task from
+ * the load balancers. A working engine reports the exit sooner, so this extra report is usually not needed.
  */
 const WITHDRAW_AFTER_MS = 300;
 /**
- * During an engine outage, how long after a container's process exits its task is marked as failed. The delay lets the
+ * While the engine is down, the delay between a container's exit and marking its task as failed. The delay lets the
  * leader learn of the outage first, so that it schedules the replacement on another node.
  */
 const FAIL_AFTER_MS = 1_000;
 /** How long to wait for the engine to report a container's exit code, if the restart policy depends on that code. */
 export const EXIT_CODE_WAIT_MS = 30_000;
 /**
- * How long to wait for a job's exit code. It is long enough to outlast a slow engine upgrade, because a job serves no
- * requests and running it a second time may do harm.
+ * How long to wait for the engine to report a job's exit code. The wait is long enough for a slow engine upgrade.
+ * Waiting is safer than running the job a second time, and causes no downtime because a job serves no requests.
  */
 export const JOB_EXIT_CODE_WAIT_MS = 300_000;
 
@@ -62,8 +62,8 @@ export function stepWithoutEngine(
 
   const isJob = task.jobIteration !== undefined;
   const hasEndedWithEngine = record.engineStoppedAtMs !== undefined;
-  // If no process was recorded, assume that a starting task may have exited: the engine may have started its container
-  // just before shutting down.
+  // Without a recorded process, assume that a task in the `starting` state may have exited. The engine may have started
+  // its container just before shutting down.
   const mayHaveExited = record.process
     ? exitedForMs !== undefined
     : taskStateAtLeast(status.state, "starting");

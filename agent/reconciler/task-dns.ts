@@ -4,8 +4,8 @@ import { ENGINE_RESOLVER } from "../../net/dns/resolv-conf-redirect.ts";
 import { isNdotsOption, resolvConf } from "../specs/render/resolv-conf.ts";
 
 /**
- * A resolver option that equals the libc default and so has no effect. It is used in place of an empty option list,
- * which the engine would fill with the host's options.
+ * A resolv.conf option that has no effect, because it equals the libc default. It replaces an empty option list,
+ * because the engine would fill an empty list with the host's options.
  */
 const NEUTRAL_OPTION = "attempts:2";
 
@@ -40,8 +40,8 @@ export function taskDns(input: {
     servers: [gateway],
     options: hasNdots ? (rest.length > 0 ? rest : [NEUTRAL_OPTION]) : own,
   };
-  // If all networks are internal, bypass the engine's resolver. Engines 23.0.11, 25.0.5, 26.0 and some later versions
-  // do not forward DNS queries from internal networks.
+  // Bypass the engine's resolver if all of the task's networks are internal. Docker Engine 23.0.11, 25.0.5, 26.0 and
+  // some later versions do not forward DNS queries from internal networks.
   if (isInternalOnly)
     return { ...settings, resolvConf: resolvConf([gateway], { search, options }) };
   return hasNdots

@@ -25,8 +25,9 @@ const TMPFS_MAGIC = 0x0102_1994;
 const TMPFS_SIZE = "256m";
 
 /**
- * @param root the parent directory for all tasks' files. It is created if missing, and a tmpfs is mounted on it unless
- * it is already on a tmpfs.
+ * Creates the store for the tasks' files.
+ * @param root the parent directory of all task directories. It is created if missing. A tmpfs is mounted on it, unless
+ * it is already on one.
  */
 export function createTaskFiles(root: string): TaskFiles {
   const dirOf = (taskId: string) => {

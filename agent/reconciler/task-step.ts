@@ -59,8 +59,8 @@ export type TaskStep =
 export type TaskRecord = {
   status: TaskStatus;
   /**
-   * True if the container is being stopped because it was unhealthy. This is stored before the stop, because afterwards
-   * the engine shows every container with a health check as unhealthy.
+   * True if the container is being stopped because it was unhealthy. The flag is saved before the stop, because the
+   * engine reports every stopped container with a health check as unhealthy.
    */
   isUnhealthy?: boolean;
   /**
@@ -83,8 +83,8 @@ export type TaskRecord = {
   /** For a job, the cluster time at which its run ended. */
   overAtMs?: UnixMs;
   /**
-   * When this node lost contact with the managers. Stored only for tasks with the label `shoal.when-silent=stop`, which
-   * the node stops after a time without contact.
+   * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
+   * The node stops such tasks after a period without contact.
    */
   lostAtMs?: UnixMs;
 };
@@ -137,13 +137,13 @@ export type TaskSituation = {
   /** When the task must stop because no manager is reachable (core/objects/when-silent.ts). */
   stopAtMs?: UnixMs | undefined;
   /**
-   * If this node is about to restart the task on its own, the time until which it waits for a dependency that is not
-   * running yet.
+   * The deadline for waiting on a dependency that is not running yet. It applies only when this node restarts the task
+   * without the managers.
    */
   heldUntilMs?: UnixMs | undefined;
   /** The names of the engine networks that the container must be attached to. */
   wantedDockerNetworks: readonly string[];
-  /** The subset of those networks that does not exist in the engine. */
+  /** The networks in `wantedDockerNetworks` that do not exist in the engine. */
   missingDockerNetworks: readonly string[];
   /** The host's time, which is comparable with container timestamps. */
   nowMs: UnixMs;
@@ -230,9 +230,9 @@ function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituati
 }
 
 /**
- * Returns the task's record with the more advanced of two statuses: the one stored on this node and the one that the
- * managers have. The managers' status can be ahead if node.db was lost. If this node has restarted the task on its own,
- * the local status wins, because the managers do not know about the restart.
+ * Returns the task's record with its most advanced status. There are two candidates: the status stored on this node and
+ * the managers' status. The managers' status can be ahead if node.db was lost. The local status always wins if this
+ * node has restarted the task on its own, because the managers do not know about that restart.
  */
 export function currentRecord(task: Task, record: TaskRecord | undefined): TaskRecord {
   if (!record) return { status: task.status };
@@ -244,8 +244,8 @@ export function currentRecord(task: Task, record: TaskRecord | undefined): TaskR
 }
 
 /**
- * Returns a prepare step if the container or one of its networks is missing before the start, for example after `docker
- * system prune`. Returns `undefined` if nothing is missing.
+ * Checks that the task's container and its networks still exist before the container is started. `docker system prune`,
+ * for example, may have removed them. Returns a `prepare` step if something is missing, and `undefined` otherwise.
  */
 function stepMissing(
   task: Task,
@@ -285,8 +285,8 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       return stepListening(task, record, situation, container);
     case "exited":
       if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
-      // The container exited before it was seen running. Without a health check, report `running` first and the exit
-      // next. With a health check, the container never became healthy, so report the exit directly.
+      // The container exited before it was seen running. If it has no health check, report `running` now and the exit
+      // in the next step. If it has one, it never became healthy, so report only the exit.
       return container.health === undefined
         ? report(task, record, situation, { state: "running", message: "started" })
         : finish(task, record, situation, container);

@@ -1,10 +1,12 @@
 /**
- * Delays the stop of a task that has been removed from the load balancers until its inbound TCP connections have
- * closed, up to a timeout.
+ * Delays stopping a task until its inbound TCP connections have closed, up to a timeout. The task has already been
+ * removed from the load balancers.
  *
- * Connections that have been idle for the whole timeout are ignored. A request on such a connection has already had
- * that much time, and an idle connection pool would otherwise delay every update. The direction of the last packet
- * cannot show whether a request is pending, because TLS and HTTP/2 servers send other data before their response.
+ * Connections that have been idle for the whole timeout are ignored, so that an idle connection pool does not delay
+ * every update. Any request on such a connection has already had the full timeout to finish.
+ *
+ * The direction of the last packet is not used to detect a pending request, because TLS and HTTP/2 servers send other
+ * data before their response.
  */
 import { readConnectionIdleMs } from "./open-ports.ts";
 

@@ -10,7 +10,7 @@ import type { VolumeBody } from "./container-spec.ts";
 /**
  * Checks that an existing volume does not belong to another stack. As in Swarm, deliberate sharing through `external`
  * or an explicit `name:` is allowed.
- * @throws {ClusterError} invalid-argument when the volume was created by the other stack.
+ * @throws {ClusterError} with code `invalid-argument` if another stack created the volume.
  */
 export function checkVolumeOwner(
   { Name, Labels }: VolumeBody,

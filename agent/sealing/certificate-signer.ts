@@ -25,7 +25,10 @@ const PAUSE_MS_MAX = 8_000;
 
 export type CertificateParams = { csrPem: string; nodeId: NodeId; role: NodeRole };
 
-/** Issues a node certificate. @throws {ClusterError} see `issueCertificate`, `signExternally` and `Vault.open`. */
+/**
+ * Issues a node certificate.
+ * @throws {ClusterError} if `issueCertificate`, `signExternally` or `Vault.open` fails.
+ */
 export type SignCertificate = (cluster: Cluster, wish: CertificateParams) => Promise<string>;
 
 export function createCertificateSigner(ports: {

@@ -1,9 +1,12 @@
 /**
  * Encrypts the secret fields of the cluster object with the data key (vault.ts): the CA keys, the join tokens and the
- * unlock key. The code in core/ treats these values as opaque. It copies them from `caRotation` to `rootCa` and
- * `joinTokens` without re-encrypting, so those fields must use the same encryption contexts.
+ * unlock key.
  *
- * Plaintext values, from an older version or the test simulator, are accepted; the leader encrypts them later.
+ * The code in core/ treats these values as opaque. During a CA rotation, it copies them from `caRotation` to `rootCa`
+ * and `joinTokens` without re-encrypting them. The source and target fields must therefore use the same encryption
+ * contexts.
+ *
+ * Plaintext values from an older version or the test simulator are accepted. The leader encrypts them later.
  */
 import { signingCa } from "../../core/ca/root-rotation.ts";
 import { FORMAT_MARKERS, SEAL_CONTEXTS } from "../../core/frozen.ts";
@@ -30,7 +33,8 @@ function open(vault: Opener | undefined, context: string, stored: string): strin
 }
 
 /**
- * Encrypts a root CA's private key, unless it is empty or already encrypted. @throws {ClusterError} see `Vault.seal`.
+ * Encrypts a root CA's private key, unless it is empty or already encrypted.
+ * @throws {ClusterError} if encryption fails (see `Vault.seal`).
  */
 export function sealRoot<T extends Root>(vault: Sealer, root: T): T {
   if (root.keyPem === "") return root;
@@ -61,7 +65,10 @@ export function openSigningCa(vault: Opener | undefined, cluster: Cluster): Root
   return { certificatePem, keyPem: open(vault, SEAL_CONTEXTS.caKey, keyPem) };
 }
 
-/** Decrypts the join tokens. @throws {ClusterError} see `Vault.open`. */
+/**
+ * Decrypts the join tokens.
+ * @throws {ClusterError} if `Vault.open` fails.
+ */
 export function openTokens(
   vault: Opener | undefined,
   { joinTokens }: Pick<Cluster, "joinTokens">,
@@ -72,7 +79,10 @@ export function openTokens(
   };
 }
 
-/** Returns the unlock key (`SWMKEY-1-…`), or undefined if autolock is off. @throws {ClusterError} see `Vault.open`. */
+/**
+ * Returns the unlock key (`SWMKEY-1-…`), or undefined if autolock is off.
+ * @throws {ClusterError} if the key cannot be decrypted (see `Vault.open`).
+ */
 export function openUnlockKey(vault: Opener, cluster: Cluster): string | undefined {
   const { spec, unlockKey } = cluster;
   if (!spec.EncryptionConfig.AutoLockManagers || unlockKey === undefined) return undefined;
@@ -107,7 +117,7 @@ export function sealedParts(vault: Sealer, parts: Sealed): Sealed | undefined {
 
 /**
  * Re-encrypts the cluster's secret fields with the current key. Returns undefined if they already use it.
- * @throws {ClusterError} see `Vault.open`.
+ * @throws {ClusterError} if a field cannot be decrypted (see `Vault.open`).
  */
 export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
   const isAsIs = (text: string) => text === "" || vault.isCurrent(text.slice(PREFIX.length));
@@ -129,7 +139,10 @@ export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
   });
 }
 
-/** Encrypts the secret fields in a new cluster's first proposal. @throws {ClusterError} see `Vault.seal`. */
+/**
+ * Encrypts the secret fields in a new cluster's first Raft proposal.
+ * @throws {ClusterError} if `Vault.seal` fails.
+ */
 export function sealInitialProposal(vault: Sealer, proposal: Proposal): Proposal {
   const actions = proposal.actions.map((action) =>
     action.type === "create" && action.table === "cluster"

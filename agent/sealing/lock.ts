@@ -66,16 +66,16 @@ export type NodeLock = {
    */
   make(): void;
   /**
-   * Decrypts lock.json with the cluster's unlock key. @throws {ClusterError} unauthenticated, with Docker's message,
-   * for a wrong key.
+   * Decrypts lock.json with the cluster's unlock key.
+   * @throws {ClusterError} with code `unauthenticated` and Docker's message if the key is wrong.
    */
   unlock(unlockKey: Uint8Array): void;
   /** Discards the keys that `unlock` decrypted. */
   close(): void;
   /**
-   * Re-encrypts the private files with the newest key in lock.json and drops older keys, creating a key first if
-   * necessary. The `reseal` callback must rewrite all private files using `NodeLock.files`. Safe to repeat after a
-   * failure.
+   * Re-encrypts the node's private files with the newest key in lock.json, and drops the older keys. Creates a key
+   * first if necessary. The `reseal` callback must rewrite all private files using `NodeLock.files`. Safe to repeat
+   * after a failure.
    */
   settle(reseal: () => void): void;
   /**
@@ -97,14 +97,17 @@ export type NodeLock = {
 type Open = { type: "open"; keys: Uint8Array[]; unlockKey: Uint8Array | undefined };
 type State = { type: "none" } | { type: "locked"; sealed: string } | Open;
 
-/** Loads the lock. @throws {ClusterError} internal if lock.json exists but is unreadable. */
+/**
+ * Loads this node's autolock state from lock.json.
+ * @throws {ClusterError} with code `internal` if the file exists but is unreadable.
+ */
 export function openLock(dataDir: string): NodeLock {
   const path = join(dataDir, FILE);
   const { dir, key: nodeKeyPath } = pkiPaths(dataDir);
   let state = load(path);
   const nodeKey = readText(nodeKeyPath);
   if (state.type === "locked" && nodeKey !== undefined && !isSealed(nodeKey)) {
-    // A plaintext node key next to an encrypted lock.json can only result from an interrupted demotion, so finish it by
+    // If the node key is in plaintext but lock.json is encrypted, a demotion was interrupted. Finish the demotion by
     // deleting lock.json.
     rmSync(path, { force: true });
     state = { type: "none" };
@@ -272,7 +275,7 @@ export function startLockController(options: {
   vault: Vault;
   manager: StateReader;
   reseal(): void;
-  /** Runs a step while nothing else changes the node's files. */
+  /** Runs `run` exclusively, so that nothing else changes the node's files in the meantime. */
   exclusive(run: () => Promise<void>): Promise<void>;
   log: Logger;
 }): LockController {

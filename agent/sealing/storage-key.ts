@@ -17,7 +17,10 @@ import type { FileSealer } from "../../net/pki/store.ts";
 /** Path of the key file, relative to the data directory. */
 export const STORAGE_KEY_FILE = "pki/storage-key";
 
-/** Loads the key, creating it if necessary. @throws {ClusterError} internal if the file is unreadable. */
+/**
+ * Loads the storage key, creating it if necessary.
+ * @throws {ClusterError} with code `internal` if the file is unreadable.
+ */
 export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);

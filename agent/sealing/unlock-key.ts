@@ -13,7 +13,8 @@ export function makeUnlockKey(): string {
 }
 
 /**
- * Decodes an unlock key without checking its length. @throws {ClusterError} invalid-argument, with Docker's message.
+ * Decodes an unlock key without checking its length.
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if the key is malformed.
  */
 export function parseUnlockKey(text: string): Uint8Array {
   const body = text.slice(PREFIX.length);

@@ -40,7 +40,10 @@ export const dataKeysSchema = z
       id: z.string().min(1),
       createdAtMs: z.number(),
       key: z.string(),
-      /** Set if a rotation created the key. Such a key encrypts nothing until the cluster object marks it as active. */
+      /**
+       * Set if the key was created by a key rotation. Such a key is not used for encryption until the cluster object
+       * marks it as active.
+       */
       isNext: z.literal(true).exactOptional(),
     }),
   )
@@ -56,35 +59,44 @@ export type Vault = {
   /** Creates and stores a key for a rotation, and returns its ID. */
   prepare(nowMs: UnixMs): string;
   has(keyId: string): boolean;
-  /** Records which key is active and which is about to replace it, as given in the cluster object. */
+  /** Reads from the cluster object which key is active, and which key will replace it. */
   follow(dataKeys: Cluster["dataKeys"]): void;
   /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
   /** Whether a needed key is missing, so that keys should be fetched from other managers. */
   isMissingKeys(): boolean;
-  /** Encrypts with the active key. @throws {ClusterError} unavailable if this manager does not have it. */
+  /**
+   * Encrypts with the active key.
+   * @throws {ClusterError} with code `unavailable` if this manager does not have that key.
+   */
   seal(context: string, data: Uint8Array): string;
-  /** Decrypts a value. @throws {ClusterError} unavailable if its key is missing; internal if it is corrupt. */
+  /**
+   * Decrypts a value.
+   * @throws {ClusterError} with code `unavailable` if its key is missing, or `internal` if the value is corrupt.
+   */
   open(context: string, sealed: string): Uint8Array;
   /** Deletes the keys when this node stops being a manager. */
   forget(): void;
-  /** Reloads the file after an unlock. @throws {ClusterError} internal if it is unreadable. */
+  /**
+   * Reloads the key file after the manager is unlocked.
+   * @throws {ClusterError} with code `internal` if the file is unreadable.
+   */
   load(): void;
   /** Rewrites the data key file, encrypting it with the current key from lock.json. */
   save(): void;
 };
 
 /**
- * Deletes the data key file on a host that is in no cluster. An interrupted leave may have left the file behind after
- * deleting lock.json, without which it cannot be decrypted.
+ * Deletes the data key file on a host that is not in a cluster. An interrupted `swarm leave` can delete lock.json but
+ * leave this file behind. The file cannot be decrypted without lock.json.
  */
 export function removeDataKeys(dataDir: string): void {
   rmSync(join(dataDir, DATA_KEYS_FILE), { force: true });
 }
 
 /**
- * Loads the data keys. If `isLocked`, the vault stays empty until `load()`.
- * @throws {ClusterError} internal if the file exists but is unreadable.
+ * Loads the keys that encrypt secrets. If `isLocked` is true, the vault stays empty until `load()` is called.
+ * @throws {ClusterError} with code `internal` if the key file exists but is unreadable.
  */
 export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false): Vault {
   const path = join(dataDir, DATA_KEYS_FILE);
@@ -220,7 +232,10 @@ export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSp
   };
 }
 
-/** Encrypts a network encryption key for the cluster object. @throws {ClusterError} see `Vault.seal`. */
+/**
+ * Encrypts the key of an encrypted network, for storage in the cluster object.
+ * @throws {ClusterError} if encryption fails (see `Vault.seal`).
+ */
 export function sealMeshKey(vault: Vault, id: string, secret: Uint8Array): string {
   return vault.seal(SEAL_CONTEXTS.meshKey(id), secret);
 }
@@ -231,7 +246,7 @@ function openMeshKey(vault: Vault, id: string, sealed: string): Uint8Array {
 
 /**
  * Re-encrypts the network keys with the active key. Returns undefined if they already use it.
- * @throws {ClusterError} see `Vault.open`.
+ * @throws {ClusterError} if a key cannot be decrypted (see `Vault.open`).
  */
 export function resealMeshKeys(vault: Vault, keys: readonly MeshKey[]): MeshKey[] | undefined {
   if (keys.every(({ secret }) => vault.isCurrent(secret))) return undefined;
@@ -248,7 +263,7 @@ export function sealRegistryAuth(vault: Vault, auth: string): string {
 
 /**
  * Re-encrypts stored credentials with the active key. Returns undefined if they already use it.
- * @throws {ClusterError} see `Vault.open` and `Vault.seal`.
+ * @throws {ClusterError} if `Vault.open` or `Vault.seal` fails.
  */
 export function resealRegistryAuth(vault: Vault, stored: string): string | undefined {
   if (!stored.startsWith(AUTH_PREFIX)) return sealRegistryAuth(vault, stored);
@@ -256,7 +271,10 @@ export function resealRegistryAuth(vault: Vault, stored: string): string | undef
   return sealRegistryAuth(vault, openRegistryAuth(vault, stored));
 }
 
-/** Decrypts a stored X-Registry-Auth header. @throws {ClusterError} see `Vault.open`. */
+/**
+ * Decrypts a stored X-Registry-Auth header.
+ * @throws {ClusterError} in the same cases as `Vault.open`.
+ */
 export function openRegistryAuth(vault: Vault, stored: string): string {
   if (!stored.startsWith(AUTH_PREFIX)) return stored;
   return Buffer.from(
@@ -265,9 +283,9 @@ export function openRegistryAuth(vault: Vault, stored: string): string {
 }
 
 /**
- * Decrypts the secrets and registry credentials in a node's assignments. If a value cannot be decrypted, `onFailure` is
- * called. Such a secret is omitted, so the tasks that use it wait, and a task with such credentials is sent without
- * them.
+ * Decrypts the secrets and registry credentials in a node's assignments. Calls `onFailure` for each value that cannot
+ * be decrypted. If that value is a secret, it is left out, and the tasks that use it wait. If it is a task's registry
+ * credentials, the task is sent without them.
  */
 export function openAssignments(
   vault: Vault,

@@ -29,8 +29,8 @@ export type Waits = {
    */
   clusterMs: number;
   /**
-   * The wait for requests that the engine can also serve. It is shorter, because the agent may have been stopped on
-   * purpose.
+   * How long a request waits for the agent if the engine could also serve it. This wait is shorter than `clusterMs`,
+   * because the agent may have been stopped on purpose.
    */
   mergedMs: number;
 };

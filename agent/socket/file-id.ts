@@ -66,7 +66,7 @@ export function isMounted(id: FileId): boolean {
       try {
         return fileIdOf(`/proc/${pid}/root${target}`) === id;
       } catch {
-        return false; // the process exited, or another mount hides a parent directory
+        return false; // The process has exited, or another mount hides a parent directory.
       }
     });
   });
@@ -80,13 +80,13 @@ function namespaceOf(pid: string): string | undefined {
   }
 }
 
-/** Returns the mount points of a process whose mounted source path contains ".sock". Source: proc(5), mountinfo. */
+/** Returns the process's mount points that have ".sock" in their source path. Source: proc(5), mountinfo. */
 function socketMounts(pid: string): string[] {
   let text: string;
   try {
     text = readFileSync(`/proc/${pid}/mountinfo`, "utf8");
   } catch {
-    return []; // the process exited
+    return []; // The process has exited.
   }
   return text.split("\n").flatMap((line) => {
     const [, , , root = "", target = ""] = line.split(" ");

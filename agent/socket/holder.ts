@@ -1,7 +1,7 @@
 /**
- * The "holder" is a shell process that keeps a listening socket open after the agent exits. Once the agent has exited,
- * it runs the socket proxy (keeper.ts), and restarts it after a crash, until no container needs the socket. It also
- * keeps the shoal binary open, so that the proxy can still start after a failed upgrade or an uninstall.
+ * The "holder" is a shell process that keeps a listening socket open after the agent exits. It then runs the socket
+ * proxy (keeper.ts) until no container needs the socket, and restarts the proxy if it crashes. The holder also keeps
+ * the shoal binary open, so that the proxy can still start after a failed upgrade or an uninstall.
  *
  * A shell is used because every host has one and it needs only 0.3 MB.
  */
@@ -10,19 +10,23 @@ import { ownCommand } from "../host/own-command.ts";
 import type { FileId } from "./file-id.ts";
 
 /**
- * The file descriptor number at which the shell process and the socket proxy (keeper.ts) inherit the listening socket.
+ * The file descriptor number of the listening socket in the child processes: the holder shell and the socket proxy
+ * (keeper.ts).
  */
 export const LISTENER_FD = 3;
 const PROGRAM_FD = 4;
 /**
- * With more processes than this, the script's `cat /proc/…/mountinfo` command line would be too long. The script then
- * skips that check, and the socket proxy looks for mounts instead.
+ * The maximum number of host processes for which the shell script checks mounts. With more, its `cat /proc/…/mountinfo`
+ * command line would be too long, so the socket proxy does the check instead.
  */
 const PROCESSES_MAX = 20_000;
 
-// This script waits until standard input closes, which happens when the agent exits, and then runs the socket proxy. If
-// the proxy serves the host's docker.sock, $1 is that path, $2 is the proxy's socket and $3 is the engine's renamed
-// socket; otherwise they are empty. The remaining arguments are the proxy's command.
+// This script waits for the agent to exit, which closes the script's standard input. It then runs the socket proxy.
+// - $1: the path of the host's docker.sock.
+// - $2: the proxy's socket.
+// - $3: the engine's renamed socket.
+// - The remaining arguments: the proxy's command.
+// $1 to $3 are empty unless the proxy serves the host's docker.sock.
 const HOLD = `
 read -r _
 taken=$1 marker=$2 saved=$3
@@ -44,7 +48,8 @@ export type Holder = {
   /** Signals that this process has stopped serving the socket, so that the socket proxy can start. */
   release(): void;
   /**
-   * Resolves with the exit code when the shell process exits. Rejects if the process failed and could not be restarted.
+   * Resolves with the exit code of the shell process that holds the socket open. Rejects if that process failed and
+   * could not be restarted.
    */
   ended: Promise<number>;
 };
@@ -66,8 +71,8 @@ export type HolderOptions = {
 export function startHolder({ listenerFd, file, args, host }: HolderOptions): Holder {
   const [program = process.execPath, ...own] = ownCommand("keep-socket", "--file", file, ...args);
   const programFd = openSync(program, "r");
-  // The child inherits this process's log output, except under an interactive `shoal host-socket`, where it would keep
-  // the terminal open after the command exits.
+  // The child normally inherits this process's log output. It does not when a user runs `shoal host-socket` in a
+  // terminal, because the child would keep the terminal open after the command exits.
   const log = host && process.env["JOURNAL_STREAM"] === undefined ? "ignore" : "inherit";
   const names = [host?.taken ?? "", host?.marker ?? "", host?.saved ?? ""];
   const spawn = (within: readonly string[]) => {

@@ -37,8 +37,8 @@ export type HostSocket = {
 };
 
 /**
- * Returns the paths used to take over the Docker socket at `taken`: a marker link to the proxy's socket in the agent's
- * `socketDir`, and the path to which the engine's socket is moved.
+ * Returns the paths used to take over the Docker socket at `taken`. `marker` is a hard link to the proxy's socket, in
+ * the agent's `socketDir`. `saved` is where the engine's socket is moved.
  */
 export function hostNames(taken: string, socketDir: string): HostNames {
   return {
@@ -86,8 +86,8 @@ export function keepHostSocket(
     const own = `${taken}.${process.pid}`;
     linkSync(names.marker, own);
     const isDone = swapFiles(own, taken);
-    // `own` now names the file that was at docker.sock. Delete it if it is the socket of this proxy or its predecessor.
-    // Otherwise it is the engine's socket, which must be kept.
+    // After the swap, the path `own` holds the file that was at docker.sock. Delete that file if it is the socket of
+    // this proxy or of the previous proxy. Otherwise it is Docker Engine's socket, so keep it.
     if ([file, before].includes(fileIdOf(own))) rmSync(own);
     else renameSync(own, names.saved);
     if (isDone)
@@ -117,7 +117,10 @@ export function keepHostSocket(
   };
 }
 
-/** Moves the engine's socket back to its original path, and gives it the owner and mode that the path has now. */
+/**
+ * Moves the engine's socket back to its original path. The socket gets the owner and mode of the proxy socket that it
+ * replaces.
+ */
 function giveBack({ taken, saved }: HostNames, file: string): void {
   const own = lstatSync(taken, { throwIfNoEntry: false });
   if (!own || fileIdOf(taken) !== file || fileIdOf(saved) === undefined) return;
@@ -129,8 +132,8 @@ function giveBack({ taken, saved }: HostNames, file: string): void {
 }
 
 /**
- * Restores the engine's socket if the proxy on docker.sock and its supervising shell were both killed. Returns true if
- * a repair was needed.
+ * Moves the engine's socket back to docker.sock if shoal's proxy on that path is dead. This happens when the proxy and
+ * the shell process that runs it (holder.ts) are both killed. Returns true if a repair was needed.
  */
 export async function repairHostSocket(names: HostNames): Promise<boolean> {
   const file = fileIdOf(names.taken);

@@ -21,11 +21,17 @@ export type KeeperFlags = {
   file: string;
   /** Path of the agent's socket. */
   agent: string;
-  /** Path of the engine's socket. Absent if `host` is set, because host-socket.ts then tracks that path. */
+  /**
+   * Path of the engine's socket. Absent if `host` is set, because host-socket.ts then keeps track of the engine's
+   * socket.
+   */
   engine?: string;
   /** Path of the host's docker.sock, if this proxy serves it. */
   host?: string;
-  /** If `host` is set: the device and inode of the socket of the proxy that this process replaces. */
+  /**
+   * The device and inode of the previous proxy process's socket, which this process replaces. Used only if `host` is
+   * set.
+   */
   before?: string;
 };
 

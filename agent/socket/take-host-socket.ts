@@ -17,8 +17,8 @@ const READY_PERIOD_MS = 50;
 const GUARD_PERIOD_MS = 5_000;
 
 /**
- * Starts a proxy that serves the cluster API at the Docker socket path `taken`.
- * @throws {ClusterError} `unavailable` on failure, in which case the engine keeps its socket.
+ * Starts a proxy that serves the cluster API on the host's Docker socket. `taken` is the path of that socket.
+ * @throws {ClusterError} with code `unavailable` on failure. The engine then keeps its socket.
  */
 export async function takeHostSocket(taken: string, agent: string): Promise<void> {
   const names = hostNames(taken, dirname(agent));
@@ -49,8 +49,8 @@ export async function takeHostSocket(taken: string, agent: string): Promise<void
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
     if (pid === undefined || pid === process.pid) return false;
-    // A missing docker.sock also counts as ready: the engine is not running, and the proxy replaces its socket once it
-    // appears.
+    // Also ready if docker.sock is missing, which means that the engine is not running. The proxy will replace
+    // docker.sock when the engine creates it.
     return [file, undefined].includes(fileIdOf(taken));
   };
   if (await until(isReady)) return;
@@ -75,9 +75,9 @@ export async function giveHostSocketBack(taken: string, agent: string): Promise<
 }
 
 /**
- * Periodically checks the proxy on the host's docker.sock, for as long as the agent runs. If the proxy and its
- * supervising shell were both killed, restores the engine's socket and starts a new proxy. If `shoal host-socket` is
- * not in use, each check costs only a file lookup.
+ * Periodically checks that the proxy on the host's docker.sock is alive. If both the proxy and the shell process that
+ * restarts it were killed, this function restores the engine's socket and starts a new proxy. It runs until the agent
+ * exits. If `shoal host-socket` is not in use, each check costs only a file lookup.
  */
 export async function guardHostSocket(taken: string, agent: string, log: Logger): Promise<never> {
   const names = hostNames(taken, dirname(agent));

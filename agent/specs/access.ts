@@ -36,14 +36,14 @@ export function isAtLeast(access: Access, needed: Access): boolean {
   return ACCESSES.indexOf(access) >= ACCESSES.indexOf(needed);
 }
 
-/** Returns true unless the caller is an admin without a stack limit. */
+/** Returns true if the caller's access is restricted, either by a role other than admin or to certain stacks. */
 export function isLimited({ access, stacks }: Caller): boolean {
   return access !== "all" || stacks !== undefined;
 }
 
 /**
- * Returns true if a user who is limited to `stacks` may access an object of `stack`. `stack` is undefined for an object
- * outside any stack, and `stacks` is undefined for a user without a limit.
+ * Returns true if a user may access an object. `stack` is the object's stack, or undefined if it belongs to none.
+ * `stacks` lists the stacks that the user is limited to, or is undefined for an unrestricted user.
  */
 export function isInStackScope(stack: string | undefined, stacks: Caller["stacks"]): boolean {
   return stacks === undefined || (stack !== undefined && stacks.includes(stack));

@@ -1,8 +1,8 @@
 /** Suggests a name for "did you mean" messages. */
 
 /**
- * Returns the known name that is closest to `name`, or undefined if the edit distance exceeds both 2 and a third of the
- * known name's length.
+ * Returns the known name with the smallest edit distance to `name`. Returns undefined if no name is close enough. The
+ * allowed distance is 2 or a third of the known name's length, whichever is greater.
  */
 export function nearestName(name: string, known: readonly string[]): string | undefined {
   let best: { name: string; distance: number } | undefined;

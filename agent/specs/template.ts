@@ -77,7 +77,7 @@ function contextOf(of: {
 
 /**
  * Evaluates every `{{…}}` action in the text.
- * @throws {ClusterError} invalid-argument when the template is malformed or refers to an unknown field.
+ * @throws {ClusterError} with code `invalid-argument` if the template is malformed or refers to an unknown field.
  */
 export function expandTemplate(text: string, context: TemplateContext): string {
   if (!text.includes("{{")) return text;
@@ -98,7 +98,8 @@ const payloadFunctions = { secret: () => "", config: () => "", env: () => "" };
 
 /**
  * Checks a secret's or config's template for errors that would occur with any task.
- * @throws {ClusterError} invalid-argument. With `payloadOf`, the message gives the position but quotes nothing.
+ * @throws {ClusterError} with code `invalid-argument` if the template is invalid. If `payloadOf` is set, the message
+ * gives the error's position without quoting the template.
  */
 export function checkPayloadTemplate(
   text: string,

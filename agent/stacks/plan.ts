@@ -75,7 +75,10 @@ export type StackWish = {
   name: string;
   files: StackRevision["files"];
   model: StackModel;
-  /** The base64 data of secrets and configs, by name. A rollback has no data and reuses the existing objects. */
+  /**
+   * The base64 data of secrets and configs, by name. It is empty for a rollback, which reuses the existing secrets and
+   * configs.
+   */
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
   /** For a rollback, the number of the revision that is restored. */
   repeats?: number;
@@ -119,8 +122,8 @@ type Draft = {
   actions: StoreAction[];
   changes: StackChange[];
   /**
-   * The services that give up a published port to another service in this deployment, by name, as they were before the
-   * deployment.
+   * The services that lose a published port to another service in this deployment, by name. Each value is the service
+   * as it was before the deployment.
    */
   released: Map<string, Service>;
   warnings: string[];
@@ -319,7 +322,7 @@ function planRemovals(draft: Draft): void {
 }
 
 /**
- * Removes from each service the published ports that move to another service of the stack. Any remaining port conflict
+ * Plans the removal of published ports that move from one service of the stack to another. Any remaining port conflict
  * is reported later, when the service that takes the port is validated.
  */
 function planReleases(draft: Draft): void {
@@ -331,7 +334,8 @@ function planReleases(draft: Draft): void {
     const set = withoutMovedPorts(service, wish, takers);
     if (!set) continue;
     const { id, version: ifVersion } = service;
-    // This update only removes the ports. A later action in the same Raft proposal sets the service's new spec.
+    // This update only removes the ports that the service must release. A later action in the same Raft proposal sets
+    // the service's new spec.
     propose(draft, { type: "update", table: "service", id, ifVersion, set, isSameSpec: true });
     draft.released.set(wish.Name, service);
     warnOfRollback(draft, wish);
@@ -380,8 +384,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
     return;
   }
   warn();
-  // Base the update on `current`, which lacks the ports that moved to other services, so that a rollback does not
-  // reclaim them.
+  // Base the update on `current`, because it no longer lists the ports that were moved to other services. A rollback
+  // then cannot take those ports back.
   propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
   addChange(draft, {
     ...change,
@@ -392,8 +396,8 @@ function planService(draft: Draft, given: ServiceSpec): void {
 }
 
 /**
- * Handles a service whose spec is unchanged. If its last update was paused or rolled back, the update status is
- * cleared, which retries the paused update or acknowledges the rollback.
+ * Handles a service whose spec is unchanged. If its last update was paused or rolled back, clears the update status.
+ * Clearing it retries a paused update, or acknowledges a rollback.
  */
 function keepService(draft: Draft, { id, spec, version, updateStatus }: Service): void {
   const change = { kind: "service", name: spec.Name } as const;
@@ -610,7 +614,10 @@ function checkNetworkUnchanged({ spec }: Network, wanted: NetworkCreate): void {
   );
 }
 
-/** Warns about changed labels, gateways and IP ranges. They cannot be applied, but the services work without them. */
+/**
+ * Warns if a network's labels, gateway or IP range have changed. These changes cannot be applied to an existing
+ * network, but the services work without them.
+ */
 function warnOfIgnoredNetworkChanges(draft: Draft, { spec }: Network, wanted: NetworkCreate): void {
   const { [STACK_ID_LABEL]: _before, ...before } = spec.Labels;
   const { [STACK_ID_LABEL]: _wanted, ...labels } = wanted.Labels;

@@ -19,8 +19,9 @@ export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
 }
 
 /**
- * Returns the service's spec and endpoint without the ports that move to other services, or `undefined` if none move.
- * @param wish the service's spec in the new revision
+ * Returns the service's spec and endpoint, minus the published ports that are moving to other services. Returns
+ * `undefined` if no port is moving.
+ * @param wish the service's spec in the stack's new revision
  */
 export function withoutMovedPorts(
   { spec, endpoint }: Service,
@@ -38,7 +39,7 @@ export function withoutMovedPorts(
   const stays = (port: PortConfig) => {
     const found = takers.get(portKey(port) ?? "");
     if (found === undefined) return true;
-    // Several services can share a host-mode port, but not while any of them publishes it in ingress mode.
+    // Several services can share a host-mode port, but only if none of them publishes it in ingress mode.
     return found.has(spec.Name) && (found.size === 1 || !becomesHostPort(port));
   };
   const kept = named.filter(stays);

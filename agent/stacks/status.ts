@@ -125,8 +125,8 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
 }
 
 /**
- * Appends the error of the most recently failed task, from any version of the service's spec, as the likely cause of a
- * failed update. This is needed because the status message of a completed rollback does not include that error.
+ * Appends the most recent task error to the status message, as the likely cause of a failed update. Tasks of all spec
+ * versions count. The error is appended because the message of a completed rollback omits it.
  */
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
   const dead = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
@@ -135,8 +135,8 @@ function withLastTaskError(message: string | undefined, tasks: readonly Task[]):
 }
 
 /**
- * Returns the error of the newest task that should be running or, if no such task has an error, of the newest failed
- * task. Only tasks with the current spec count.
+ * Returns the service's latest task error. Errors of tasks that should be running take precedence over errors of failed
+ * tasks. Only tasks with the current spec count.
  */
 function newestError(view: ClusterView, service: Service): string | undefined {
   const tasks = view

@@ -23,13 +23,13 @@ export type ManagerWatch = {
 };
 
 /**
- * Closes the socket when this node leaves the cluster, or when the manager is removed from the manager list and stays
- * absent.
+ * Closes the socket when this node leaves the cluster, or when the given manager has been missing from the list of
+ * managers for several checks.
  */
 export function watchManager(socket: Socket, managerId: NodeId, watch: ManagerWatch): void {
   const { checkMs = CHECK_MS, absentChecksMax = ABSENT_CHECKS_MAX } = watch;
-  // Count absences only after the manager has been listed once, because a newly promoted manager can open a stream
-  // before this node's list includes it.
+  // Start counting only once the manager has appeared in this node's list of managers. A newly promoted manager can
+  // open a stream before the list includes it.
   let wasListed = watch.managerIds()?.includes(managerId) === true;
   let absentCount = 0;
   const timer = setInterval(() => {

@@ -23,15 +23,16 @@ const OPEN_TIMEOUT_MS = 10_000;
 const DOWN_CHECK_MS = 1_000;
 
 /**
- * The protocols that a stream can carry. At most `openingMax` streams can be opening at once, and `timeoutMs` includes
- * the time spent queued behind them.
+ * The protocols that a stream can carry. `openingMax` limits how many streams can be opening at once. Further streams
+ * are queued, and their wait counts towards `timeoutMs`.
  */
 const PROTOCOLS = {
   /** Container and upgrade API calls (agent/api/remote). */
   http: { timeoutMs: OPEN_TIMEOUT_MS, openingMax: STREAMS_MAX },
   /**
-   * Service logs (agent/logs). One request can involve every node, and that many simultaneous TLS handshakes would
-   * stall the manager. The timeout is short because the caller can fall back to relaying through the leader.
+   * Service logs (agent/logs). `openingMax` is low because one request can involve every node, and that many
+   * simultaneous TLS handshakes would stall the manager. The timeout is short because the caller can fall back to
+   * relaying through the leader.
    */
   logs: { timeoutMs: 3_000, openingMax: 32 },
 };
@@ -41,7 +42,8 @@ export type StreamRequest = RpcMethods["stream-open"]["params"];
 export type Streams = {
   /**
    * Opens a stream to a node.
-   * @throws {ClusterError} `unavailable`, `deadline` or `busy`; `failed-precondition` if the node's version is too old.
+   * @throws {ClusterError} with code `unavailable`, `deadline` or `busy`, or with code `failed-precondition` if the
+   * node's version is too old.
    */
   open(nodeId: NodeId, protocol: StreamProtocol): Promise<TLSSocket>;
   accept: StreamAcceptor["accept"];
@@ -52,7 +54,7 @@ export type Streams = {
  * hangs.
  */
 export function createStreams(deps: {
-  /** This manager's ID and the address at which nodes reach it. */
+  /** Returns this manager's ID and the address at which nodes reach it. */
   self(): { nodeId: NodeId; addr: string };
   /** Delivers the request to the leader, which calls `forwardToNode`. */
   askLeader(request: StreamRequest): Promise<unknown>;
@@ -169,8 +171,9 @@ export function streamHandlers(
 }
 
 /**
- * On the leader: forwards a stream request to the target node over that node's existing connection.
- * @throws {ClusterError} `unavailable` if the node is not connected; `failed-precondition` if its version is too old.
+ * Runs on the leader. Forwards a stream request to the target node over that node's existing connection.
+ * @throws {ClusterError} with code `unavailable` if the node is not connected, or `failed-precondition` if its version
+ * is too old.
  */
 export async function forwardToNode(
   sessionOf: (nodeId: NodeId) => RpcConnection | undefined,
@@ -200,8 +203,8 @@ export function isNodeOffline(error: ClusterError): boolean {
 }
 
 /**
- * On a node: connects to the manager that requested a stream, and passes the connection to the handler for its
- * protocol.
+ * Runs on a node when a manager requests a stream. Connects to that manager, and passes the connection to the handler
+ * for the requested protocol.
  */
 export async function dialManager(
   { addr, managerId, token, protocol }: StreamRequest,

@@ -15,7 +15,7 @@ export const versionSchema = z.object({
   level: z.int().min(1),
 } satisfies { [K in keyof BinaryVersion]: z.ZodType });
 
-/** The running binary, even after another file has taken its name. */
+/** The path of the running binary. It stays valid even if the file on disk has been replaced. */
 export const RUNNING_BINARY = "/proc/self/exe";
 /**
  * During an upgrade, the new binary's file name ends with the first 12 hex digits of its SHA-256. This matches that
@@ -71,7 +71,8 @@ export function ownArchitecture(): string {
 
 /**
  * Runs the binary to get its version.
- * @throws {ClusterError} failed-precondition if it cannot run on this host or is not an upgradable shoal binary.
+ * @throws {ClusterError} with code `failed-precondition` if it cannot run on this host or is not an upgradable shoal
+ * binary.
  */
 export async function readBinaryVersion(path: string): Promise<BinaryVersion> {
   const refuse = (why: string, cause?: unknown) =>

@@ -35,11 +35,11 @@ const RESERVE_BYTES = 64 * 1024 * 1024;
 export type BinaryReport = BinaryVersion & {
   sha256: string;
   architecture: string;
-  /** How many bytes of the upgrade patch that the request asked about have been uploaded to this host. */
+  /** How many bytes of the queried upgrade patch this host has received. */
   received: number;
   /**
-   * The state of the current or last failed attempt to run a new binary. Its `failure` field is absent while the health
-   * check is still running.
+   * The current attempt to run a new binary, or the last attempt that failed. Its `failure` field is absent while the
+   * health check is still running.
    */
   trial?: Trial;
 };
@@ -56,17 +56,21 @@ export type ActivateRequest = {
 };
 
 export type HostUpgrade = {
-  /** Reports on this host's binary and, if `id` is given, on the upload of that patch. */
+  /**
+   * Returns a report on this host's shoal binary. If `id` is given, the report includes the upload status of the binary
+   * patch with that ID.
+   */
   report(id?: string): Promise<BinaryReport>;
   putChunk(part: BlobChunk): Promise<number>;
   /**
-   * Verifies the new binary and resolves just before the agent restarts with it.
-   * @throws {ClusterError} invalid-argument or failed-precondition if it is rejected; the agent then keeps running.
+   * Verifies the new binary, and resolves just before the agent restarts with it.
+   * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the binary is rejected. The agent
+   * then keeps running.
    */
   activate(wish: ActivateRequest): Promise<void>;
   /**
-   * Starts the health check if this process is a newly installed binary whose upgrade is not committed yet. `missing`
-   * returns why the agent is not healthy yet.
+   * Starts the post-upgrade health check. Does nothing unless this process runs a new binary whose upgrade is not
+   * committed yet. `missing` returns the reason why the agent is not healthy yet.
    */
   start(missing: () => string | undefined): void;
 };
@@ -202,7 +206,11 @@ async function requireDiskSpace(dir: string): Promise<void> {
   throw refuse(`${dir} has ${mb(bavail * bsize)} MB free, but ${mb(neededBytes)} MB are needed`);
 }
 
-/** @throws {ClusterError} failed-precondition if the binary has the wrong architecture or too low a feature level. */
+/**
+ * Checks that the binary can run on this node.
+ * @throws {ClusterError} with code `failed-precondition` if it has the wrong architecture or its feature level is too
+ * low.
+ */
 async function requireCompatible(path: string, level: number): Promise<void> {
   const file = await open(path, "r");
   const head = Buffer.alloc(64);

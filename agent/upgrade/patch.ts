@@ -104,8 +104,9 @@ function sameBytes(base: Uint8Array, at: number, target: Uint8Array, from: numbe
 }
 
 /**
- * Writes the binary that the patch describes to `to`, one chunk at a time, and returns its SHA-256.
- * @throws {ClusterError} invalid-argument if the patch is invalid or truncated, or the result exceeds `bytesMax`.
+ * Applies a patch and writes the resulting binary to `to`, one chunk at a time. Returns the binary's SHA-256.
+ * @throws {ClusterError} with code `invalid-argument` if the patch is invalid or truncated, or if the result exceeds
+ * `bytesMax`.
  */
 export async function applyPatch(options: {
   patch: string;
@@ -137,7 +138,7 @@ export async function applyPatch(options: {
     }
   };
   let held: Buffer = Buffer.alloc(0);
-  /** The remaining bytes of the current literal record. */
+  /** The number of bytes left to read in the patch's current literal (uncopied data) record. */
   let literal = 0;
   let hasEnded = false;
   const take = async () => {

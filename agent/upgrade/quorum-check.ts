@@ -4,7 +4,7 @@ import { quorumProblem } from "./order.ts";
 
 /**
  * Returns why this node must not restart now, or undefined if it may.
- * @throws {ClusterError} see `ApiDeps.clusterStatus`.
+ * @throws {ClusterError} if `ApiDeps.clusterStatus` fails.
  */
 export async function restartBlocker(
   api: Pick<ApiDeps, "localNode" | "clusterStatus" | "logs">,

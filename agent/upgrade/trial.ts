@@ -1,7 +1,7 @@
 /**
- * Runs a new binary for a trial period before the upgrade is committed. The file that the init system starts remains
- * the old binary until the new one is healthy, so any failure before that (a crash, a kill by the watchdog, a power
- * failure) rolls the upgrade back.
+ * Runs a new binary for a trial period before the upgrade is committed. The init system keeps starting the old binary
+ * until the new one has proved healthy. Any failure during the trial (a crash, a watchdog kill, a power failure)
+ * therefore rolls the upgrade back.
  *
  * `trial.json` is written before the old agent executes the new binary, and removed once the new binary has replaced
  * the old file. If the old binary finds `trial.json` at startup, the upgrade has failed.
@@ -47,9 +47,9 @@ const missingPath = (dir: string) => join(dir, "missing");
 const latePath = (dir: string) => join(dir, "late");
 
 /**
- * The watchdog kills the new binary if it is not healthy in time, and starts the old binary if no init system does. It
- * is a shell script so that it depends on neither binary. Arguments: the agent's PID, the new binary, the state
- * directory, the old binary, and then the agent's own arguments.
+ * The watchdog script kills the new binary if it does not become healthy in time. It then starts the old binary, unless
+ * an init system does so. It is a shell script so that it depends on neither binary. Arguments: the agent's PID, the
+ * new binary, the state directory, the old binary, and then the agent's own arguments.
  */
 const WATCHDOG_SCRIPT = `
 pid=$1 tried=$2 dir=$3 program=$4
@@ -139,7 +139,7 @@ export function findTrial({ dir, program }: TrialFiles): Trial | undefined {
   const path =
     trial && trial.failure === undefined ? trialBinaryPath(program, trial.sha256) : undefined;
   const isTried = path === process.execPath;
-  // True if the new binary has already replaced the old file, but exited before it removed trial.json.
+  // True if the upgrade has already replaced the old binary file, but the process exited before it removed trial.json.
   const isSettled = path !== undefined && isSameFile(path, program);
   removeTrialBinaries(program, [process.execPath]);
   if (isSettled) forgetTrial(dir);
@@ -200,8 +200,8 @@ function writeDiagnostic(path: string, text: string): void {
 }
 
 /**
- * Commits the upgrade by atomically replacing the old binary with the new one. This process keeps running from its
- * temporary file name until the next start.
+ * Commits the upgrade by atomically replacing the old binary with the new one. Until the next start, this process keeps
+ * running from the new binary's temporary path.
  */
 function commitTrial({ dir, program }: TrialFiles, path: string): void {
   const fresh = `${program}.new`;

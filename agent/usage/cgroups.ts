@@ -129,8 +129,8 @@ function diskBytesOf(group: Group | undefined): number | undefined {
 
 /**
  * Sums the bytes read and written in a cgroup v1 or v2 I/O statistics file.
- * @param isMade returns whether the device `<major>:<minor>` is stacked on other disks (LVM, RAID, encryption). Such
- * devices are skipped because their bytes would count twice.
+ * @param isMade returns true if the device `<major>:<minor>` is built on other disks (LVM, RAID, encryption). Such
+ * devices are skipped, because their bytes would be counted twice.
  */
 export function bytesOfDisks(text: string, isMade: (device: string) => boolean): number {
   const counted = text.matchAll(/(\d+:\d+) (?:rbytes=(\d+) wbytes=(\d+)|(?:Read|Write) (\d+))/g);

@@ -49,8 +49,8 @@ export function diskBytesOf(
 }
 
 /**
- * Sums the traffic of the physical network interfaces. A host that is itself a container has none, so every interface
- * that is neither a bridge nor a bridge port counts instead.
+ * Sums the traffic of the physical network interfaces. A host that is itself a container has no physical interfaces. In
+ * that case, all interfaces except bridges and bridge ports are counted.
  */
 function uplinkBytes(netDev: string): number | undefined {
   const all = [...interfaceBytes(netDev)];

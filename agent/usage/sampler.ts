@@ -1,6 +1,7 @@
 /**
- * Samples the resource usage of this host and its tasks: every two minutes for the history, and on request for current
- * values. Both are the difference between two readings of the kernel's counters, so nothing runs in between.
+ * Samples the resource usage of this host and its tasks. It samples every two minutes for the history, and on request
+ * for current values. Each sample is the difference between two readings of the kernel's counters, so nothing needs to
+ * run in between.
  *
  * A container without an earlier reading is omitted, because its total since startup would look like a spike.
  * Concurrent requests share one measurement.

@@ -1,10 +1,12 @@
 /**
  * IPv6 subnets and addresses for overlay networks.
  *
- * IPv6 addresses are derived, not allocated: the holder of the n-th IPv4 address gets the n-th IPv6 address. The IPv6
- * subnet is at least as large, so derived addresses are unique, and are held, reused and pinned together with their
- * IPv4 counterparts. An address that would collide with the IPv6 gateway is mapped to the IPv4 gateway's offset
- * instead, which is never allocated.
+ * IPv6 addresses are derived from IPv4 addresses, not allocated. The holder of the n-th IPv4 address gets the n-th IPv6
+ * address. The results are unique because the IPv6 subnet is at least as large. Each IPv6 address is held, reused and
+ * pinned together with its IPv4 address.
+ *
+ * If the n-th IPv6 address is the IPv6 gateway, the position of the IPv4 gateway is used instead of n. That position is
+ * never allocated.
  */
 import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
@@ -35,7 +37,7 @@ export function clusterPrefix6(clusterId: string): string {
 
 /**
  * Returns the lowest free /64 in the cluster's prefix, with its first address as the gateway.
- * @throws {ClusterError} failed-precondition if all subnets are in use.
+ * @throws {ClusterError} with code `failed-precondition` if all subnets are in use.
  */
 export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
   const cluster = view.cluster();
@@ -59,10 +61,11 @@ export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
 }
 
 /**
- * Validates a user-specified IPv6 subnet, and returns it in canonical form with its gateway (by default, the first
- * address). It must be at least as large as `subnet`, the network's IPv4 subnet.
- * @throws {ClusterError} invalid-argument if the subnet is unusable or does not contain the gateway;
- * failed-precondition if it overlaps another network or the mesh prefix.
+ * Validates a user-specified IPv6 subnet. It must be at least as large as `subnet`, the network's IPv4 subnet. Returns
+ * it in canonical form with its gateway, which defaults to the first address.
+ * @throws {ClusterError} with code `invalid-argument` if the subnet is unusable or does not contain the gateway.
+ * @throws {ClusterError} with code `failed-precondition` if it overlaps another network or the nodes' own overlay
+ * range.
  */
 export function validateSubnet6(
   view: ClusterView,
@@ -110,8 +113,8 @@ function usedSubnets6(view: ClusterView): { name: string; subnet: string }[] {
 }
 
 /**
- * Returns the IPv6 addresses that tasks still hold on networks that were removed. New subnets must avoid these
- * addresses, because a removed network's bridge may still exist on the task's node.
+ * Returns the IPv6 addresses that tasks still hold on removed networks. New subnets must avoid them, because the
+ * removed network's bridge may still exist on the task's node.
  */
 function orphans6(view: ClusterView): string[] {
   return view

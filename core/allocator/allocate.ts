@@ -1,11 +1,12 @@
 /**
- * The allocator, which assigns published ports and virtual IPs (VIPs) to services, and addresses to new tasks.
+ * The allocator. It assigns published ports and virtual IPs (VIPs) to services, and addresses to new tasks.
  *
  * 1. A service keeps its VIPs and dynamic ports across updates.
  * 2. A task leaves the state `new` only once it has all of its addresses and its service's endpoint is up to date.
- * 3. A task joins the ingress network only if its service publishes ingress ports and no other network connects it to
- *    the outside. Any overlay network that is not internal provides such a connection.
- * 4. A task's addresses are released only when it is dead (`holdsAddresses`), because a down node may still run it.
+ * 3. A task joins the ingress network only if its service publishes ingress ports and it has no other route to the
+ *    outside. Any non-internal overlay network provides such a route.
+ * 4. A task's addresses are released only when the task is dead (`holdsAddresses`), because a down node may still run
+ *    it.
  *
  * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */

@@ -1,7 +1,7 @@
 /**
  * Allocates addresses for standalone containers on attachable networks. The leader allocates an address when a node
- * requests one (`planAttachment`). It is released when the node reports that no container uses it, or when the node is
- * removed (`planDetachment`).
+ * requests one (`planAttachment`). The leader releases the address when the node reports it as unused, or when the node
+ * is removed (`planDetachment`).
  */
 import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import { ClusterError } from "../errors.ts";
@@ -29,12 +29,15 @@ export type AttachmentRequest = {
 };
 
 /**
- * Returns the network and the attachment to create. Concurrent requests may choose the same address, in which case
- * `apply` rejects the second. On a local-scope network, one attachment covers all of a node's containers, so an
- * existing one may be returned (`isNew` is false).
- * @throws {ClusterError} not-found for an unknown network; forbidden if it is not attachable; failed-precondition if
- * the address is taken or none is left; invalid-argument for an invalid address; busy if the node has too many
- * attachments.
+ * Plans a standalone container's attachment to a network, and returns the network and the attachment to create. If
+ * concurrent requests choose the same address, `apply` rejects the second. On a local-scope network, all of a node's
+ * containers share one attachment, so an existing one may be returned (`isNew` is false).
+ * @throws {ClusterError} with one of these codes:
+ * - `not-found` if the network is unknown;
+ * - `forbidden` if the network is not attachable;
+ * - `failed-precondition` if the address is taken or no address is left;
+ * - `invalid-argument` if the address is invalid;
+ * - `busy` if the node has too many attachments.
  */
 export function planAttachment(
   view: ClusterView,

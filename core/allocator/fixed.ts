@@ -15,8 +15,8 @@ import type { ClusterView } from "../store/view.ts";
 import type { AddressPool } from "./ipam.ts";
 
 /**
- * The addresses that are reserved for a service or slot and have not been given to a task in this run of the allocator.
- * Each entry is `<network id>/<address>`.
+ * The addresses reserved for a service or slot that are still free in this allocator run. Each entry is `<network
+ * id>/<address>`.
  */
 export type ReservedAddresses = Set<string>;
 
@@ -71,8 +71,8 @@ export function reserveAddress(
 }
 
 /**
- * Removes the spec's static addresses from the reserved set `kept`, and returns them by network ID. Returns an error
- * message instead if one of the addresses is in use.
+ * Claims the spec's static IP addresses by removing them from `kept`, the set of reserved addresses. Returns them by
+ * network ID, or returns an error message if one is already in use.
  */
 export function takeFixedAddresses(
   view: ClusterView,
@@ -112,8 +112,8 @@ function holderOf(view: ClusterView, network: Network, address: string): string 
 }
 
 /**
- * Returns a description of the service's slot that has reserved the address, for use in error messages. Returns
- * undefined if no slot has reserved it.
+ * Describes the slot of this service that has reserved the address, for error messages. Returns undefined if no slot
+ * has reserved it.
  */
 function slotWith({ spec, slots }: Service, network: Network, address: string): string | undefined {
   for (const [slot, { addresses }] of Object.entries(slots ?? {})) {
@@ -125,8 +125,8 @@ function slotWith({ spec, slots }: Service, network: Network, address: string): 
 
 /**
  * Validates a service's static addresses for the API. The spec's network references must already be resolved.
- * @throws {ClusterError} invalid-argument if an address is not usable on its network; in-use if another service has it
- * as a static address, a VIP or a slot's address.
+ * @throws {ClusterError} with code `invalid-argument` if an address is not usable on its network, or `in-use` if
+ * another service holds it as a static address, a VIP or a slot's address.
  */
 export function checkFixedAddresses(
   view: ClusterView,

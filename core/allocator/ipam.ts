@@ -49,7 +49,7 @@ export type ChosenSubnet = { subnet: string; gateway: string };
 /**
  * Returns the lowest free subnet in the cluster's pools, with its first address as the gateway. It avoids the hosts'
  * own networks if possible.
- * @throws {ClusterError} failed-precondition if the pools are exhausted.
+ * @throws {ClusterError} with code `failed-precondition` if the pools are exhausted.
  */
 export function chooseSubnet(source: ClusterView | SubnetSource): ChosenSubnet {
   const given = "networks" in source ? subnetSourceOf(source) : source;
@@ -132,9 +132,11 @@ function usedSubnets(view: ClusterView): { name: string; subnet: string }[] {
 
 /**
  * Validates a user-specified subnet, and returns it in canonical form with its gateway. The default gateway is the
- * first address of `ipRange`, or else of the subnet.
- * @throws {ClusterError} invalid-argument if the subnet is unusable or does not contain the gateway or the range;
- * failed-precondition if it overlaps another network or the mesh pool.
+ * first address of `ipRange`, or of the subnet if no range is given.
+ * @throws {ClusterError} with code `invalid-argument` if the subnet is unusable or does not contain the gateway or the
+ * range.
+ * @throws {ClusterError} with code `failed-precondition` if the subnet overlaps another network or the mesh address
+ * pool.
  */
 export function validateSubnet(
   view: ClusterView,
@@ -202,8 +204,8 @@ function rangeWithin(outer: Ipv4Block, subnet: string, ipRange: string): Ipv4Blo
 
 /**
  * Validates the address pools of a new cluster.
- * @throws {ClusterError} invalid-argument if a pool is not a CIDR block, is too small for a subnet, overlaps another
- * pool, or lies within the mesh pool.
+ * @throws {ClusterError} with code `invalid-argument` if a pool is not a CIDR block, is too small for a subnet,
+ * overlaps another pool, or lies within `meshPool`.
  */
 export function validatePools(
   addressPools: readonly string[],
@@ -355,8 +357,9 @@ function dynamicRangeOf({ spec }: Network, usable: Ipv4Range): Ipv4Range {
 }
 
 /**
- * Takes a specific address that the user requested.
- * @throws {ClusterError} invalid-argument if it is not usable on the network; failed-precondition if it is in use.
+ * Allocates a specific address that the user requested.
+ * @throws {ClusterError} with code `invalid-argument` if the address is not usable on the network, or
+ * `failed-precondition` if it is in use.
  */
 export function takeGivenAddress(pool: AddressPool, address: string): string {
   const { spec, subnet } = pool.network;

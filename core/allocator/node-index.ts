@@ -1,9 +1,9 @@
 /**
  * Assigns each joining node a unique index and its own address in the overlay network (the "mesh address").
  *
- * The index is encoded in netfilter packet marks, which have space for only the first 4,095 indexes (`isMarked` in
- * core/objects/node.ts), so those indexes are used first. Version 0.1.0 ignores peers with higher indexes, so higher
- * indexes are assigned only once no node runs that version.
+ * Indexes up to 4,095 are used first, because only these fit in a netfilter packet mark (`isMarked` in
+ * core/objects/node.ts). Higher indexes are assigned only when no node runs version 0.1.0, because that version ignores
+ * peers with such an index.
  */
 import { ClusterError } from "../errors.ts";
 import {
@@ -32,11 +32,11 @@ export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
 }
 
 /**
- * Chooses an unused index and mesh address for each of up to `count` new nodes. Both values are allocated round-robin,
- * starting after those of the newest node, so that a removed node's packet marks and routes are gone before its values
- * are reused.
- * @throws {ClusterError} failed-precondition if the cluster is full, the mesh address pool is exhausted, or nodes
- * running an older version would ignore the new node.
+ * Chooses an unused node index and overlay (mesh) address for up to `count` new nodes. Allocation is round-robin and
+ * starts after the newest node's values. This gives a removed node's packet marks and routes time to disappear before
+ * its values are reused.
+ * @throws {ClusterError} with code `failed-precondition` if the cluster is full, the mesh address pool is exhausted, or
+ * nodes running an older version would ignore the new node.
  */
 export function chooseMeshIdentities(view: ClusterView, count: number): NodeMeshIdentity[] {
   const pool = view.cluster()?.meshPool;
@@ -91,8 +91,8 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
 
 /**
  * Returns the reason why node indexes above MARKED_INDEX_MAX cannot be assigned yet, or undefined if they can. Older
- * versions ignore peers with such indexes. Therefore all nodes must be up to date, and the cluster's feature level must
- * be high enough to keep older nodes from joining later.
+ * versions ignore peers with such indexes, so there are two conditions. All nodes must be up to date, and the cluster's
+ * feature level must be high enough to prevent older nodes from joining later.
  */
 function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
   const old = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));

@@ -37,9 +37,9 @@ function addPort(table: PortTable, serviceId: ServiceId, port: PortConfig): void
 }
 
 /**
- * Returns the service's ports with protocol, mode and published port filled in, and records them in `table`. Earlier
- * dynamic ports are kept, and port 0 in host mode is left for the engine to choose. Returns an error message on
- * failure.
+ * Returns the service's ports with protocol, mode and published port filled in, and records them in `table`. Dynamic
+ * ports that were allocated earlier are kept. In host mode, a published port of 0 stays 0, so that the engine chooses
+ * the port. Returns an error message on failure.
  */
 export function allocatePorts(table: PortTable, service: Service): AllocatedPort[] | string {
   const wishes = service.spec.EndpointSpec?.Ports ?? [];
@@ -78,8 +78,8 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
 }
 
 /**
- * Finds the dynamic published port that the service already had for the same target port, removes it from `kept` and
- * returns it.
+ * Reuses a dynamically allocated published port. Finds the entry of `kept` (the service's earlier ports) with the same
+ * target port, removes it, and returns its published port.
  */
 function takeKept(kept: AllocatedPort[], port: AllocatedPort): number | undefined {
   const index = kept.findIndex(

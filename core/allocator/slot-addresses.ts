@@ -2,8 +2,9 @@
  * Stable addresses for stateful services: each task inherits the addresses of its predecessor in the slot.
  *
  * 1. A slot's recorded addresses stay reserved, even while the slot has no task.
- * 2. A task waits for its addresses while its predecessor may still be running. If anything else holds them, the task
- *    gets new addresses, which then become the slot's.
+ * 2. A task waits for these addresses while its predecessor may still be running.
+ * 3. If anything other than the predecessor holds the addresses, the task gets new ones. They replace the slot's
+ *    recorded addresses.
  */
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
@@ -15,7 +16,10 @@ import type { ClusterView } from "../store/view.ts";
 import { type ReservedAddresses, reserveAddress, reserveFixedAddresses } from "./fixed.ts";
 import type { AddressPool } from "./ipam.ts";
 
-/** Reserves services' static addresses and slots' recorded addresses, so that they are not allocated dynamically. */
+/**
+ * Reserves the static addresses of services and the saved addresses of stateful slots, so that they are not allocated
+ * dynamically.
+ */
 export function reserveAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
@@ -32,8 +36,8 @@ export function reserveAddresses(
 }
 
 /**
- * Takes the free addresses that a stateful task inherits from its slot, and returns them by network ID. Returns a
- * message instead if the task must wait. For a task that is not stateful, the result is empty.
+ * Allocates the addresses that a stateful task inherits from earlier tasks in its slot, if they are free. Returns them
+ * by network ID, or returns a message if the task must wait. The map is empty for a task that is not stateful.
  */
 export function takeSlotAddresses(
   { view, nowMs }: Pick<PlanInput, "view" | "nowMs">,

@@ -1,15 +1,16 @@
 /**
- * Tracks each node's latest certificate. A node may renew a certificate even after it has expired, and gets its current
- * role in the new one. An old disk image with a superseded certificate must not be able to take over the node's
- * identity that way. The cluster therefore records the certificate that each node presents when it connects to the
- * leader.
+ * Records the certificate that each node presents when it connects to the leader, in order to detect superseded
+ * certificates.
+ *
+ * A node may renew even an expired certificate, and the new certificate has the node's current role. Without this
+ * record, an old disk image could renew its superseded certificate and take over the node's identity.
  */
 import type { PresentedCertificate } from "../objects/node.ts";
 
 /**
- * The tolerance when certificates are ordered by their notBefore time: a newer certificate can have an earlier
- * notBefore by up to this much. Managers' clocks differ, and CAs backdate by different amounts (the cluster's CA by an
- * hour, cfssl by five minutes).
+ * How much earlier a newer certificate's notBefore time may be than an older certificate's. This tolerance is needed
+ * because managers' clocks differ and CAs backdate by different amounts. The cluster's CA backdates by an hour, and
+ * cfssl by five minutes.
  */
 const SKEW_MS = 2 * 3_600_000;
 
@@ -25,8 +26,9 @@ export function isSuccessor(
 }
 
 /**
- * Reports whether an expired certificate may be renewed. It must be the recorded one, or a newer one that the node had
- * no chance to present. If none is recorded (version 0.1.0 recorded none), any certificate qualifies.
+ * Reports whether a node's expired certificate may be renewed. It must be the last certificate that the node presented
+ * (`known`), or a newer one that the node had no chance to present. If `known` is undefined, as with version 0.1.0, any
+ * certificate qualifies.
  */
 export function isLatestCertificate(
   known: PresentedCertificate | undefined,

@@ -33,7 +33,10 @@ const HELD_MESSAGE = `node is unreachable; its tasks are not rescheduled until t
 export type ShutdownReason = "restarts" | "upgrades" | "shuts-down";
 
 export type Absence = {
-  /** The time since the last heartbeat or, if this leader has had no contact with the node, since its election. */
+  /**
+   * The time since the node's last heartbeat. If this leader has never heard from the node, it is the time since the
+   * leader was elected.
+   */
   silentMs: number;
   /** The node counts as unreachable once `silentMs` reaches this limit. */
   limitMs: number;
@@ -70,13 +73,12 @@ export function statusOfAbsent(
 }
 
 /**
- * Detects a mass disconnect. The returned predicate takes a node's last contact time, and reports whether more than
- * half of all nodes lost contact within `withinMs` of that time.
- *
+ * Returns a function that detects a mass disconnect. Given a node's last contact time, the function reports whether
+ * more than half of all nodes lost contact within `withinMs` of that time.
  * - `nodeCount`: the number of nodes that are not marked down.
- * - `silentSinceMs`: the last contact times of the unreachable nodes among them.
- * - `lostSinceMs`: the last contact times of nodes already marked down. Such a node counts only if it lost contact at
- *   about the same time.
+ * - `silentSinceMs`: the last contact times of the nodes that are unreachable but not marked down.
+ * - `lostSinceMs`: the last contact times of the nodes that are marked down. Such a node counts only if it lost contact
+ *   at about the same time.
  */
 export function detectMassDisconnect(options: {
   silentSinceMs: readonly number[];

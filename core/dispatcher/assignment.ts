@@ -1,8 +1,9 @@
 /**
- * The assignment messages, in which the leader's dispatcher sends a node its tasks, secrets, settings and network
- * state. The dispatcher sends a `complete` set and then `incremental` changes, numbered by `generation`. A node that
- * misses a message reopens its session, reports which version of the cluster-wide network state it has, and receives
- * the items that it lacks.
+ * The messages in which the leader sends a node its assignments: tasks, secrets, settings and network state.
+ *
+ * The leader first sends a `complete` set and then `incremental` changes, numbered by `generation`. If a node misses a
+ * message, it reopens its session and reports its version of the network state. The leader then sends the items that
+ * the node lacks.
  */
 import type { NetworkId, NodeId, ServiceId, TaskId } from "../ids.ts";
 import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
@@ -67,8 +68,8 @@ export type ServiceEntry = {
 };
 
 /**
- * A task's addresses on overlay networks. Nodes receive the entry as soon as the task is assigned, so that routes exist
- * before the task sends its first packet. The entry is removed when the addresses are released.
+ * A task's addresses on overlay networks. Nodes receive this entry as soon as the task is assigned, so that routes
+ * exist before the task sends its first packet. The entry is removed when the addresses are released.
  */
 export type EndpointEntry = {
   taskId: TaskId;
@@ -80,8 +81,8 @@ export type EndpointEntry = {
   /** The task's address on each overlay network. `address6` is set if the network has IPv6. */
   addresses: { networkId: NetworkId; address: string; address6?: string }[];
   /**
-   * Set if this entry stands for standalone containers on a node-local network (such as macvlan): the ID of that
-   * network, which the node must not remove.
+   * The ID of a node-local network, such as macvlan, that the node must not remove. Set only if this entry represents
+   * the standalone containers on that network.
    */
   localNetworkId?: NetworkId;
   /** Additional DNS names: a standalone container's aliases, or a stateful task's slot name. */
@@ -171,7 +172,7 @@ export type AssignmentsMessage = {
    * services, endpoints) are then sent separately, as `SharedUpdate` messages.
    */
   isOwn?: true;
-  /** The keys of secrets and configs that the node already has, and that a complete set therefore omits from `put`. */
+  /** The keys of the secrets and configs that the node already has cached. A full update omits them from `put`. */
   kept?: string[];
 };
 
@@ -195,14 +196,14 @@ export function payloadName({ key, kind, body }: AssignmentItem): string | undef
 }
 
 /**
- * An update of the items common to all nodes (peers, networks, services, endpoints). It is encoded once and sent to
- * every node, and increments the session's message counter (`generation`). A new session first receives the updates
- * that bring these items up to date, and then the complete set of its node-specific items.
+ * An update of the cluster-wide items (peers, networks, services, endpoints). It is encoded once and sent to every
+ * node. Each update increments the session's message counter (`generation`). A new session first receives these
+ * updates, and then all items specific to its node.
  */
 export type SharedUpdate = {
   /**
-   * The version (a Raft log position, see recent.ts) that the node must have to apply this update. If it is absent, the
-   * update contains all common items.
+   * The version of the cluster's network state that this update builds on, as a Raft log position (recent.ts). If it is
+   * absent, the update contains the whole state.
    */
   from?: string;
   to: string;

@@ -69,9 +69,11 @@ export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem
 }
 
 /**
- * Returns the items specific to one node: its settings, its tasks, and the secrets and configs that its live tasks use.
- * `isHeld` reports whether a stopping task is still draining its traffic (withdrawal.ts); such a task is sent with the
- * desired state `running`. Pass `managers` to avoid recomputing the list of managers for every node.
+ * Returns the data that only this node receives: its settings, its tasks, and the secrets and configs of its live
+ * tasks.
+ * @param isHeld returns true if a stopping task is still draining its traffic (withdrawal.ts). Such a task is sent with
+ * the desired state `running`.
+ * @param managers the list of managers. Pass it to avoid recomputing the list for every node.
  */
 export function ownAssignments(
   view: ClusterView,
@@ -103,9 +105,9 @@ export function ownAssignments(
 }
 
 /**
- * Returns a copy of a draining task with the desired state `running`, so that its node does not stop it yet.
- * `isLeaving`, which forbids a local restart, is set only if the task is being removed. A task that is being replaced
- * must stay restartable, because its replacement cannot start if the managers become unreachable.
+ * Returns a copy of a draining task with the desired state `running`, so that its node does not stop it yet. If the
+ * task is being removed, `isLeaving` is set, which stops the node from restarting it. If the task is being replaced, it
+ * stays restartable, because its replacement cannot start while the managers are unreachable.
  */
 function heldTask(task: Task): AssignedTask {
   const isForGood = task.desiredState === "remove";
@@ -118,9 +120,9 @@ function withConnectionDrain(view: ClusterView, task: Task): AssignedTask {
 }
 
 /**
- * Reports whether the task must be sent to its node. A task is sent from the state `assigned` onwards, and remains
- * listed after it has stopped, so that the node keeps its container until the task is deleted. A task with the desired
- * state `remove` is no longer sent once it is dead.
+ * Reports whether the task belongs in its node's task list. A task is listed once it reaches the state `assigned`. It
+ * stays listed after it stops, so that the node keeps the container until the task is deleted. A dead task with the
+ * desired state `remove` is not listed.
  */
 function isAssigned(task: Task): boolean {
   if (!taskStateAtLeast(task.status.state, "assigned")) return false;
@@ -161,10 +163,7 @@ export function settingsItem(
   };
 }
 
-/**
- * Returns the keys of the assignment items common to all nodes (peers, networks, services, endpoints) that a change to
- * this object may affect.
- */
+/** Returns the keys of the cluster-wide items (peers, networks, services, endpoints) that `change` may affect. */
 export function sharedKeysOf(
   view: ClusterView,
   change: { table: TableName; id: string },
@@ -316,8 +315,8 @@ function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined
   const slotName = isWanted ? slotNameOf(task) : undefined;
   const isAwaitingPorts = state === "starting" && task.status.isAwaitingPorts === true;
   const mayAnswer = isWanted && mayServe(node);
-  // Include the hostnames only once the container runs. Adding them earlier would change the endpoint once more, and
-  // every change is sent to every node.
+  // Include the hostnames only once the container is running. Adding them earlier would cause an extra endpoint update,
+  // and every update is sent to every node.
   const hostnames = isWanted && (state === "running" || isAwaitingPorts) ? hostnamesOf(task) : [];
   return {
     key: `endpoint/${task.id}`,
@@ -366,10 +365,11 @@ function attachmentItem(attachment: Attachment): AssignmentItem {
 }
 
 /**
- * Reports whether a node that already has item `a` does not need to be sent item `b`. For tasks, only the fields that
- * managers set are compared. The status, version and timestamps change with each report from the node, and would
- * otherwise be echoed back to it. The task status that a node receives can therefore be stale until its next complete
- * set of assignments.
+ * Reports whether two versions of an assignment item are equal, so that a node that has `a` does not need `b`.
+ *
+ * For tasks, only the fields that managers set are compared. The status, version and timestamps are ignored, because
+ * they change with each report from the node and would be echoed back to it. A node's copy of a task status can
+ * therefore be stale until it next receives all its assignments.
  */
 export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
   if (a === b) return true;
@@ -380,7 +380,7 @@ export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
   }
   return TASK_DECIDED.every((field) => {
     const [one, other] = [a.body[field], b.body[field]];
-    // Unchanged fields keep their identity across updates, so the cheap comparison usually decides.
+    // An update reuses the objects of unchanged fields, so `===` usually avoids the slower JSON comparison.
     return one === other || JSON.stringify(one) === JSON.stringify(other);
   });
 }

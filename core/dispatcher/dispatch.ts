@@ -1,16 +1,16 @@
 /**
- * Tracks which assignments each node's session has been sent, and computes the messages that bring it up to date.
+ * Tracks which assignments have been sent to each node, and computes the messages that bring the node up to date.
  *
- * 1. The items common to all nodes (the "shared table", shared-table.ts) are sent in incremental updates called steps.
- *    A step contains only changed items, and is encoded once for all sessions. A pause after each step batches further
- *    changes, and leaves CPU time for heartbeats and scheduling.
- * 2. The items specific to a node are recomputed only if a change affects that node, and are sent without a pause.
- * 3. After a step, every open session has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`,
- *    with draining tasks still shown as running (withdrawal.ts). Message numbers (generations) have no gaps.
- * 4. A 0.1.0 node receives common and node-specific items in one message, and the whole set with each new session.
+ * 1. Items that all nodes need form the "shared table" (shared-table.ts). They are sent in incremental updates called
+ *    steps. A step contains only changed items, and is encoded once for all nodes. The leader pauses after each step,
+ *    to batch further changes and to leave CPU time for heartbeats and scheduling.
+ * 2. Items for a single node are recomputed only if a change affects that node. They are sent without a pause.
+ * 3. After a step, each connected node has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`.
+ *    Draining tasks are still shown as running (withdrawal.ts). Message numbers (generations) have no gaps.
+ * 4. A node on version 0.1.0 receives both kinds of item in one message. It receives all items in each new session.
  *
- * This state exists only in the leader's memory. A node tells a new leader which version of the shared table it has
- * when it opens its session.
+ * This state exists only in the leader's memory. When a node connects to a new leader, it reports its version of the
+ * shared table.
  */
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
@@ -45,9 +45,9 @@ import {
 } from "./withdrawal.ts";
 
 /**
- * After broadcasting an update to all nodes, the dispatcher pauses for SESSION_PAUSE_MS per session plus ITEM_PAUSE_MS
- * per item and session. That is several times the cost of sending, because the main thread must also serve joins,
- * heartbeats and the API. With ten hosts the pause is 3 ms.
+ * After a broadcast to all nodes, the dispatcher pauses for sessions × (SESSION_PAUSE_MS + items × ITEM_PAUSE_MS). With
+ * ten hosts the pause is 3 ms. The pause is several times longer than the sending takes, so that the main thread has
+ * time for joins, heartbeats and the API.
  */
 const SESSION_PAUSE_MS = 0.3;
 const ITEM_PAUSE_MS = 0.0005;
@@ -59,9 +59,9 @@ const STEP_PAUSE_MS_USUAL = 1_000;
 const SESSION_PAUSE_MS_MAX = 0.4;
 const STEP_PAUSE_MS_MAX = 2_000;
 /**
- * The longer pause per session between two broadcasts, used while the only unsent changes are newly joined nodes, which
- * receive no traffic yet. Any other change triggers the broadcast earlier. When a thousand hosts join, this results in
- * about ten broadcasts instead of a hundred.
+ * The pause between two broadcasts, per connected node, when the only unsent changes are newly joined nodes. It is
+ * longer than the normal pause because new nodes receive no traffic yet. Any other change triggers the broadcast
+ * earlier. When a thousand hosts join, this cuts the broadcasts from about a hundred to ten.
  */
 const SESSION_PAUSE_MS_PEERS = 2;
 const STEP_PAUSE_MS_MAX_PEERS = 2_000;
@@ -86,8 +86,8 @@ export type Dispatch = {
   receivers: Map<string, Receiver>;
   withdrawals: Withdrawals;
   /**
-   * The stopping tasks that the next broadcast to all nodes will mark as not ready, which removes them from the load
-   * balancers.
+   * The tasks that are being stopped. The next broadcast to all nodes marks them as not ready, which removes them from
+   * the load balancers.
    */
   leaving: TaskId[];
   /**
@@ -100,8 +100,8 @@ export type Dispatch = {
 };
 export type DispatchRound = {
   /**
-   * Updates of the items common to all nodes, each with the sessions that must receive them. They must be sent in
-   * order, and before `messages`.
+   * The updates of cluster-wide items (peers, networks, services, endpoints), grouped by the sessions that must receive
+   * them. Send them in order, and before `messages`.
    */
   updates: { sessionIds: string[]; steps: readonly SharedUpdate[] }[];
   messages: { sessionId: string; message: AssignmentsMessage }[];
@@ -199,8 +199,8 @@ export function dispatchRound(
     const put = isTold ? [...step.put, ...own.put] : own.put;
     const removed = isTold ? [...step.removed, ...own.removed] : own.removed;
     if (put.length === 0 && removed.length === 0) continue;
-    // If this message includes the update common to all nodes (`isTold`), takeStep has already incremented the
-    // generation.
+    // Increment the session's message counter. Skip this if the message includes the cluster-wide update (`isTold`),
+    // because takeStep has already incremented the counter.
     if (!isTold) receiver.generation += 1;
     const { generation } = receiver;
     const ack = isTold && step.isAckWanted ? { isAckWanted: true as const } : {};
@@ -215,15 +215,16 @@ export function dispatchRound(
 }
 
 /**
- * Returns the common and the node-specific items as one list, for a 0.1.0 node, which cannot receive them separately.
+ * Merges the cluster-wide and the node-specific assignments into one list. Nodes on version 0.1.0 need this, because
+ * they cannot receive the two separately.
  */
 function wholeSet(table: SharedTable, own: ReadonlyMap<string, AssignmentItem>) {
   return { put: [...table.items.values(), ...own.values()] };
 }
 
 /**
- * Returns the complete set of node-specific items, omitting the secrets and configs that the node has cached from its
- * last session.
+ * Returns all assignment items that are specific to this node. Omits the secrets and configs that the node has cached
+ * from its last session.
  */
 function ownSet(
   own: ReadonlyMap<string, AssignmentItem>,
@@ -250,8 +251,8 @@ function earliest(one: number | undefined, other: number | undefined): number | 
 }
 
 /**
- * Creates a collector that groups sessions by the list of updates that they must receive. Within one dispatch, lists
- * that start with the same update are identical, so the first update serves as the group's key.
+ * Creates a collector that groups sessions by the list of updates that they need. A list's first update is the group
+ * key. That is safe because, in one dispatch round, lists that start with the same update are identical.
  */
 function createUpdates() {
   const list: DispatchRound["updates"] = [];
@@ -287,8 +288,9 @@ function stepDueMs({ table, nextStepMs, nextPeersMs }: Dispatch): number {
 }
 
 /**
- * Computes the next update of the items common to all nodes, or returns undefined if none changed. The update
- * increments the message counter (`generation`) of every session that has already received its complete set.
+ * Computes the next update of the cluster-wide items (peers, networks, services, endpoints), or returns undefined if
+ * none changed. Also increments the message counter (`generation`) of every session that has already received its
+ * initial assignments.
  */
 function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedUpdate | undefined {
   const { table, withdrawals } = dispatch;
@@ -315,9 +317,10 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
 }
 
 /**
- * Starts draining the stopping tasks that nodes last received as ready. The next broadcast marks them as not ready,
- * which removes them from the load balancers. Tasks on an unreachable node are already marked not ready, so they need
- * no acknowledgements from other nodes. They still wait for the drain time, in case their node returns at that moment.
+ * Starts draining the tasks that are being stopped but that nodes still list as ready. The next broadcast marks them as
+ * not ready, which removes them from the load balancers. Tasks on an unreachable node are already marked not ready, so
+ * no acknowledgements from other nodes are needed. Those tasks still wait for the drain time, in case their node
+ * reconnects just then.
  */
 function beginWithdrawals(
   dispatch: Dispatch,
@@ -348,7 +351,7 @@ function refreshOwn(
   return diff;
 }
 
-/** Returns the nodes whose tasks, secrets, configs or settings the changes may affect. */
+/** Returns the nodes whose tasks, secrets, configs or settings may be affected by `changes`. */
 function touchedNodes(
   dispatch: Dispatch,
   view: ClusterView,

@@ -1,15 +1,14 @@
 /**
- * Recognizes services behind a reverse proxy that polls the API for task addresses. Such a proxy bypasses the
- * load balancer and keeps sending requests to a withdrawn task until its next poll.
- *
+ * Recognizes services behind a reverse proxy that polls the API for task addresses. Such a proxy bypasses the load
+ * balancer, so it keeps sending requests to a stopping task until its next poll.
  * Source: Traefik's documentation of its Swarm provider.
  */
 import type { Labels } from "../objects/object-meta.ts";
 
 /**
- * The drain time for a task behind a polling proxy. Traefik polls every 15 s. The other 10 s cover its configuration
- * reload, which it delays by 2 s and which generates an RSA key for the default certificate (several seconds on a busy
- * host).
+ * The drain time for a task behind a reverse proxy that polls the API. Traefik polls every 15 s, and the other 10 s
+ * cover its configuration reload. Traefik delays each reload by 2 s and then generates an RSA key for its default
+ * certificate, which takes several seconds on a busy host.
  */
 export const PROXY_DRAIN_MS = 25_000;
 
@@ -21,8 +20,8 @@ const VIP_LABELS = [
 ];
 
 /**
- * Reports whether the labels make Traefik route to task addresses. `traefik.enable` is optional, because Traefik
- * exposes services by default.
+ * Reports whether the labels make Traefik route directly to task addresses. The label `traefik.enable` need not be set,
+ * because Traefik exposes services by default.
  */
 export function isBehindPollingProxy(labels: Labels | undefined): boolean {
   let isLabelled = false;

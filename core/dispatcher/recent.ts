@@ -1,10 +1,11 @@
 /**
- * Tracks recently changed objects on every manager. A reconnecting node reports the Raft log position (a "mark") of the
- * assignments that it last received, so that any leader can send only the changes since then.
+ * Tracks recently changed objects on every manager. When a node reconnects, any leader can then send it only what has
+ * changed. The node reports a "mark": the Raft log position of the last update that it received.
  *
- * 1. A mark identifies a log entry by its index and proposal ID. Logs that have diverged, after --force-new-cluster or
- *    a restore, can share indexes but not proposal IDs, so a mark from a diverged log is not recognized.
- * 2. The history is bounded and kept in memory. A node with an older or unknown mark receives all assignments again.
+ * 1. A mark consists of a log entry's index and its proposal ID. The index alone is not enough, because logs can
+ *    diverge after --force-new-cluster or a restore. A mark from a diverged log is not recognized.
+ * 2. The history is bounded and kept in memory. A node with an older or unknown mark receives all its assignments
+ *    again.
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Change, Outcome, TableName } from "../store/action.ts";
@@ -17,8 +18,8 @@ const CHANGES_MAX = 100_000;
 const ENTRIES_MAX = 50_000;
 
 /**
- * A position in the Raft log, as `<index>.<proposal id>`, which identifies a version of the cluster state. It is empty
- * until this manager has applied an entry itself.
+ * A position in the Raft log, written as `<index>.<proposal id>`. It identifies a version of the cluster state. It is
+ * the empty string until this manager has applied a log entry.
  */
 export type Mark = string;
 export type Touched = { table: TableName; id: string };

@@ -1,18 +1,19 @@
 /**
- * Tracks sessions and heartbeats on the leader, and derives the nodes' status from them. The sessions exist only in
- * memory; status changes are proposed.
+ * Tracks sessions and heartbeats on the leader, and derives each node's status from them. Sessions exist only in
+ * memory. Status changes are written through Raft.
  *
  * 1. A node has at most one session. A new session closes the old one.
  * 2. A session expires HEARTBEAT_MISSED_MAX periods after its last heartbeat.
- * 3. A node without a session counts as unreachable after the same time (see absence.ts for its status). A node that
- *    has not contacted this leader yet gets a longer grace period. The exception is a manager that Raft cannot reach
- *    either, which is most likely the former leader.
- * 4. A node that was marked down becomes ready only once it has reported all of its tasks, or after
- *    TASK_REPORT_TIMEOUT_MS. Until then their status is stale, and must not cause their replacements to be stopped.
- * 5. If a node is marked down while its session is open (because it leaves the cluster), the session is closed.
- * 6. Times are monotonic milliseconds. The caller reports its own stalls with `extendTimeoutsAfterStall`.
+ * 3. A node without a session counts as unreachable after the same time (absence.ts decides its status). A node that
+ *    has not contacted this leader yet gets a longer grace period. A manager that Raft cannot reach gets no such grace
+ *    period, because it is most likely the former leader.
+ * 4. A node that was marked down becomes ready once it has reported all of its tasks, or after TASK_REPORT_TIMEOUT_MS.
+ *    Until then the status of its tasks is stale, and must not cause their replacements to be stopped.
+ * 5. A node that leaves the cluster is marked down while its session is open. The session is then closed.
+ * 6. Times are monotonic milliseconds. If the caller stalls, it must call `extendTimeoutsAfterStall`.
  *
- * The messages come from SwarmKit manager/dispatcher. Docker Swarm waits 3 × 5 s, or 6 × 5 s after a leader change.
+ * The message texts come from SwarmKit manager/dispatcher. For comparison, Docker Swarm's heartbeat timeout is 3 × 5 s,
+ * or 6 × 5 s after a leader change.
  */
 import { PEER_ERROR_TEXTS, STATUS_TEXTS } from "../frozen.ts";
 import { describeOutage, engineOutageOf } from "../objects/engine-outage.ts";
@@ -35,13 +36,13 @@ import { type ShutdownReason, detectMassDisconnect, statusOfAbsent } from "./abs
 const GRACE_EXPIRIES = 3;
 const GRACE_MS_MIN = 8_000;
 /**
- * The minimum duration of a leader election. A manager that Raft cannot reach was presumably unreachable during the
- * election too, so this time counts towards its heartbeat timeout.
+ * The minimum duration of a leader election. It is subtracted from the heartbeat timeout of a manager that Raft cannot
+ * reach, because that manager was presumably unreachable during the election too.
  */
 const ELECTION_MS_MIN = 1_000;
 /**
- * When detecting a mass disconnect, nodes count as lost at the same time if their last contacts lie within this many
- * heartbeat timeouts of each other.
+ * Used to detect a mass disconnect. Nodes count as lost together if their last contacts are at most this many heartbeat
+ * timeouts apart.
  */
 const MASS_DISCONNECT_EXPIRIES = 1.5;
 /**
@@ -69,7 +70,10 @@ export type SessionInfo = {
 
 type Presence = {
   session: SessionInfo | undefined;
-  /** The time of the last contact or, if `hasMadeContact` is false, the start of the grace period. */
+  /**
+   * The time of the last contact with the node. If `hasMadeContact` is false, it is the start of the grace period
+   * instead.
+   */
   sinceMs: number;
   /** The heartbeat period that applied to this node when its session was last checked for expiry. */
   periodMs?: number;
@@ -78,15 +82,20 @@ type Presence = {
   wasReady: boolean;
   /** The deadline for the node to report all of its tasks, or 0 once it has. */
   reportDeadlineMs: number;
-  /** When this node was last found to be unreachable together with most other nodes (a mass disconnect). */
+  /**
+   * The last time that this node was unreachable during a mass disconnect, in which most nodes are unreachable at once.
+   */
   waveAtMs?: number;
-  /** The time of the last contact, recorded when this leader marks the node down for missed heartbeats. */
+  /**
+   * The time of the last contact with the node. It is recorded when this leader marks the node down for missed
+   * heartbeats.
+   */
   lostSinceMs?: number;
   /** The reason that the node's agent gave when it announced a deliberate stop, if it did. */
   farewell?: ShutdownReason;
   /**
-   * The last stored node object that was found to agree with the session's data. Comparing is skipped while the stored
-   * object is still this one.
+   * The stored node object that last matched this session's data. The comparison is skipped until the stored object
+   * changes.
    */
   settled?: NodeObject;
 };
@@ -128,10 +137,11 @@ function expiryMsOf(view: ClusterView, node?: NodeObject): number {
 }
 
 /**
- * Returns an error message if another live node has the same data path address as the connecting node, because traffic
- * would then reach only one of them. There are two exceptions. A node that already had this address keeps it. A known
- * node whose address has changed, for example because its network was renumbered, may take the stored address of a
- * disconnected node, which has presumably been renumbered too.
+ * Returns an error message if the connecting node has the same data path address as another live node. Traffic would
+ * then reach only one of them. There are two exceptions:
+ * - A node that already had this address keeps it.
+ * - A known node whose address has changed may take the address of a disconnected node. This happens when a network is
+ *   renumbered, in which case the disconnected node probably has a new address too.
  */
 export function findAddressConflict(
   sessions: Sessions,
@@ -241,8 +251,8 @@ export function hasSession(
 }
 
 /**
- * Closes the sessions that have timed out or whose node was removed or marked down, and starts the grace period for new
- * nodes. If `changed` is given, only those nodes are checked.
+ * Closes a session if it has timed out, or if its node was removed or marked down. Also starts the grace period for new
+ * nodes. If `changed` is given, only the nodes in it are checked.
  */
 export function expireSessions(
   sessions: Sessions,
@@ -336,14 +346,14 @@ export function planNodeStatus(
       if (!presence) continue;
       const { sinceMs, hasMadeContact, farewell } = presence;
       if (node.status.state === "down") {
-        // Include nodes that this leader has just marked down. They may belong to the same mass disconnect and merely
-        // have timed out first.
+        // Also count nodes that this leader has just marked down. When many nodes disconnect at once, these may simply
+        // be the first to time out.
         if (presence.lostSinceMs !== undefined) lostSinceMs.push(presence.lostSinceMs);
         continue;
       }
       nodeCount += 1;
-      // Count a node as unreachable once half of its timeout has passed. In a mass disconnect, such nodes time out
-      // shortly after the first one.
+      // Count a node as unreachable after half of its heartbeat timeout. In a mass disconnect, this includes the nodes
+      // that are about to time out shortly after the first node.
       const isLate = nowMs - sinceMs >= limitMs(node, hasMadeContact) / 2;
       if (isLate && !farewell) silentSinceMs.push(sinceMs);
     }
@@ -377,7 +387,7 @@ export function planNodeStatus(
       isInWave: () => {
         isInWave ??= waveOf();
         if (isInWave(sinceMs)) presence.waveAtMs = nowMs;
-        // Treat the node as part of the mass disconnect for one more heartbeat timeout after it ends, because the
+        // After a mass disconnect ends, the node still counts as part of it for one heartbeat timeout, because the
         // affected nodes reconnect one by one.
         return nowMs - (presence.waveAtMs ?? -Infinity) < expiryMs;
       },

@@ -1,11 +1,12 @@
 /**
- * The shared table holds the assignment items that every node receives: peers, networks, services and endpoints. A
+ * The shared table holds the data that the leader sends to every node: peers, networks, services and endpoints. Each
  * version of the table is identified by a position in the Raft log, called a mark (recent.ts).
  *
- * 1. Each version equals `sharedAssignments` of the cluster state at that log position. The copy that a node received
- *    from a former leader therefore stays valid.
- * 2. An update leads from one version to another. It is encoded once for all nodes that have the same version.
- * 3. A node whose version is unknown receives a cached copy of the whole table, plus the changes since that copy.
+ * 1. A version depends only on the cluster state at its log position (see `sharedAssignments`). A node's copy therefore
+ *    stays valid after a leader change.
+ * 2. An update turns one version into another. It is encoded once for all nodes that have the same version.
+ * 3. If a node's version is unknown, the node receives a cached copy of the whole table, plus the changes since that
+ *    copy.
  */
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -14,8 +15,8 @@ import { isSameItem, sharedAssignments, sharedItem, sharedKeysOf } from "./assig
 import type { Mark, RecentChanges } from "./recent.ts";
 
 /**
- * If more than this fraction of the items has changed since a node's version, the node is sent all items instead of an
- * incremental update.
+ * A node is sent the full table instead of an incremental update if more than this fraction of the items has changed
+ * since the node's version.
  */
 const CHANGED_PART_MAX = 0.25;
 
@@ -24,18 +25,18 @@ export type SharedTable = {
   mark: Mark;
   /** The keys of the items that may have changed since the log position `mark`. */
   dirty: Set<string>;
-  /** The most recently built update that contains all items, cached for nodes that need a full copy. */
+  /** The last update that was built with all items. It is cached for other nodes that need a full copy. */
   whole: SharedUpdate | undefined;
   /**
-   * Cached incremental updates to the current version of the table, keyed by the older version (log position) from
-   * which they start.
+   * Cached incremental updates. Each key is the log position of an older version of the table, and the value updates
+   * that version to the current one.
    */
   steps: Map<Mark, SharedUpdate | undefined>;
 };
 
 /**
- * Creates the table of assignment items common to all nodes. `view` must contain exactly the changes that `recent` has
- * recorded.
+ * Creates the table of data that every node receives (peers, networks, services, endpoints). `view` and `recent` must
+ * reflect exactly the same changes.
  */
 export function createSharedTable(view: ClusterView, recent: RecentChanges): SharedTable {
   return {
@@ -47,7 +48,10 @@ export function createSharedTable(view: ClusterView, recent: RecentChanges): Sha
   };
 }
 
-/** Records which items the changes may affect, so that the next `advanceSharedTable` recomputes them. */
+/**
+ * Marks the cluster-wide items (peers, networks, services, endpoints) that `changes` may affect. The next
+ * `advanceSharedTable` call recomputes them.
+ */
 export function markSharedDirty(
   table: SharedTable,
   view: ClusterView,
@@ -93,8 +97,8 @@ export function advanceSharedTable(
 }
 
 /**
- * Returns the updates, in order, that bring a node's copy of the table up to date. `held` is the version (log position)
- * that the node has, or undefined if it has no copy.
+ * Returns the ordered updates that a node needs to bring its copy of the cluster-wide data (`table`) up to date. `held`
+ * is the version of that copy, as a Raft log position. It is undefined if the node has no copy.
  */
 export function catchUp(
   table: SharedTable,

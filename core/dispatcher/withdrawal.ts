@@ -40,9 +40,9 @@ export const DRAIN_MS_MAX = 3_600_000;
 
 type Withdrawal = {
   /**
-   * The acknowledgements still outstanding: for each session, the number (generation) of the message that removed the
-   * task from the load balancer. Tasks removed by the same message share the map. Undefined until that message has been
-   * sent.
+   * The sessions that have not yet acknowledged the task's removal from their load balancers. Each value is the
+   * sequence number of the removal message. Undefined until that message is sent. Tasks removed by the same message
+   * share one map.
    */
   waiting: Map<string, number> | undefined;
   drainMs: number;
@@ -61,9 +61,11 @@ export function isHeld(withdrawals: Withdrawals, taskId: TaskId): boolean {
 }
 
 /**
- * Starts draining the task if it is due to stop, may still get traffic and is not draining already. Returns true if
- * draining started. Pass `isToldLater` if the nodes have yet to be sent the task's removal from their load balancers;
- * the caller must then call `awaitSessions` after sending it.
+ * Starts draining a task that is due to stop but may still get traffic. Returns true if draining started, and false if
+ * it is unnecessary or already in progress.
+ *
+ * Pass `isToldLater` if the nodes have not yet been told to remove the task from their load balancers. The caller must
+ * then call `awaitSessions` after telling them.
  */
 export function beginWithdrawal(
   withdrawals: Withdrawals,
@@ -95,8 +97,9 @@ function drainTimeMs(view: ClusterView, task: Task): number {
 }
 
 /**
- * Reports whether this task is still serving and the service has another task to which a reverse proxy can switch.
- * Without another task, as in a stop-first update of one replica, waiting for the proxy would only prolong the outage.
+ * Reports whether this task is still serving and a reverse proxy could switch to another task of the service. If there
+ * is no other task, waiting for the proxy would only prolong the outage. An example is a stop-first update of a single
+ * replica.
  */
 function canProxySwitch(view: ClusterView, task: Task): boolean {
   const isUp = (replica: Task) =>
@@ -115,8 +118,8 @@ export function connectionDrainMs(view: ClusterView, task: Task): number | undef
 }
 
 /**
- * Records which acknowledgements these draining tasks wait for. `generations` gives, for each session, the number of
- * the message that removed the tasks from the load balancer.
+ * Records which node sessions must acknowledge that these tasks were removed from their load balancers. `generations`
+ * maps each session to the sequence number of the message that it must acknowledge.
  */
 export function awaitSessions(
   withdrawals: Withdrawals,
@@ -130,8 +133,8 @@ export function awaitSessions(
 }
 
 /**
- * Records that a session's node has applied all messages up to `generation`; pass Infinity for a closed session.
- * Returns true if this was the last acknowledgement that a draining task was waiting for.
+ * Records that a session's node has applied all messages up to the sequence number `generation`. Pass Infinity for a
+ * closed session. Returns true if a draining task was waiting only for this acknowledgement.
  */
 export function acknowledgeWithdrawals(
   withdrawals: Withdrawals,

@@ -1,7 +1,9 @@
 /**
- * Key epochs for encrypted overlay networks. The last character of a cluster key's ID, and of a node's key generation
- * (the random value from which it derives its sending keys), encodes an epoch from 0 to 3. Any three consecutive keys
- * or generations have different epochs, so four bits are enough to distinguish all combinations that are in use at once
+ * Key epochs for encrypted overlay networks. An epoch is a number from 0 to 3 that tells successive keys apart.
+ *
+ * Each cluster key has an epoch, encoded in the last character of its ID. So does each key generation, which is the
+ * random value from which a node derives its sending keys. Any three consecutive keys or generations have different
+ * epochs. Four bits therefore identify every combination of key and generation that is in use at once
  * (net/mesh/plan/esp.ts).
  */
 
@@ -16,8 +18,8 @@ export function epochOf(name: string): number {
 }
 
 /**
- * Returns `name` with its last character replaced by an epoch (0 to 3) that none of the `used` names has. `used` must
- * have at most three names.
+ * Returns the key name `name` with its last character replaced by a free epoch. An epoch is a digit from 0 to 3, and is
+ * free if no name in `used` ends with it. `used` must have at most three names.
  */
 export function withFreeEpoch(name: string, used: readonly string[]): string {
   const taken = new Set(used.map(epochOf));

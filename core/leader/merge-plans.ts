@@ -2,8 +2,8 @@ import type { Plan, Planner, PlanInput } from "../store/plan.ts";
 import type { StoreAction } from "../store/action.ts";
 
 /**
- * Runs all planners (orchestrators, allocator, scheduler) in order on the same view of the state, and merges the
- * actions that they propose. A planner sees the others' changes only in the next call. If two planners change the same
+ * Runs all planners (orchestrators, allocator, scheduler) in order, and merges the actions that they propose. All
+ * planners read the same state, so they see each other's changes only in the next call. If two planners change the same
  * object, the store drops the later action as a version conflict.
  */
 export function planAll(planners: readonly Planner[], input: PlanInput): Plan {

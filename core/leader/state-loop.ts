@@ -28,14 +28,16 @@ import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
  */
 const ENTRIES_PER_TRANSACTION_MAX = 1_000;
 /**
- * The applied index is reported to the consensus thread at this interval, or after this many entries. Consensus needs
- * it only to bound its backlog (which is much larger) and to compact its log, and each report wakes that thread.
+ * The applied index is reported to the Raft thread at this interval, or after this many entries. Reports are batched
+ * because each one wakes that thread. The delay is harmless: Raft uses the index only to compact its log and to limit
+ * its backlog, and that limit is much larger.
  */
 const APPLIED_REPORT_MS = 20;
 const APPLIED_REPORT_ENTRIES = 1_000;
 /**
- * Unless a request is waiting, state.db is written at this interval, or after this many entries. Batching saves
- * writes: a task changes four times before it runs, and a thousand tasks may start at once.
+ * state.db is written at this interval, or after PERSIST_ENTRIES entries. It is written immediately if a request is
+ * waiting. Batching saves writes, because a task changes four times before it runs, and a thousand tasks may start at
+ * once.
  */
 const PERSIST_MS = 50;
 const PERSIST_ENTRIES = 1_000;
@@ -58,7 +60,10 @@ export type StateLoopDeps = {
 };
 
 export type StateLoop = {
-  /** Handles a message from the main thread. The caller handles `init` by opening the store and starting the loop. */
+  /**
+   * Handles any message from the main thread except `init`. The caller handles that one, by opening the store and
+   * starting the loop.
+   */
   fromMain(input: LoopInput): Promise<StateResponse> | StateResponse | undefined;
   fromConsensus(message: ConsensusToState): void;
 };
@@ -80,8 +85,8 @@ type Loop = StateLoopDeps & {
   /** True while the disk is nearly full. The leader's own proposals are then dropped, and are proposed again later. */
   isHeld: boolean;
   /**
-   * True once the cluster requires a newer feature level than this binary supports (see `halt`). Messages from the
-   * consensus thread are then ignored.
+   * True once this binary is too old for the cluster's feature level (see `halt`). Messages from the consensus thread
+   * are then ignored.
    */
   isOutdated: boolean;
 };
@@ -256,7 +261,7 @@ function requireLeader({ leader }: Loop): Leader {
 }
 
 /**
- * Batches applied entries into writes of state.db. The other threads are notified only after the write, because the
+ * Writes applied Raft entries to state.db in batches. The other threads are notified only after the write, because the
  * main thread reads the state from that file.
  */
 function createPublisher({ store, time, toMain, toConsensus }: StateLoopDeps) {

@@ -1,9 +1,10 @@
 /**
- * Filters the task statuses that nodes report, batches them into proposals, and responds once they are applied.
+ * Filters the task statuses that nodes report and batches them into Raft proposals. Responds to each node once its
+ * statuses are applied.
  *
  * 1. Each node has one report in flight. The queue is bounded both in total and per node.
- * 2. A run of the control loops can block this thread for a second in very large clusters, so several proposals may be
- *    in flight to keep Raft busy meanwhile.
+ * 2. Several proposals may be in flight. This keeps Raft busy while the control loops block this thread, which can take
+ *    a second in very large clusters.
  */
 import { ClusterError, type ErrorBody } from "../errors.ts";
 import { type NodeId, newId } from "../ids.ts";
@@ -25,7 +26,9 @@ const REPORT_BYTES_MAX = 1024 * 1024;
 /** Limits on the number and total size of status proposals in flight. */
 const REPORT_PROPOSALS_MAX = 16;
 const REPORT_BYTES_IN_FLIGHT_MAX = 4 * 1024 * 1024;
-/** The queue's capacity. Further statuses are rejected as busy, and their nodes retry. */
+/**
+ * The maximum number of queued task statuses. Further statuses are rejected with a `busy` error, and their nodes retry.
+ */
 const REPORTS_WAITING_MAX = 100_000;
 /** The maximum number of queued statuses per node, so that one node cannot fill the queue and lock out the others. */
 const REPORTS_OF_NODE_MAX = 1_000;
@@ -40,7 +43,7 @@ export type ReportDeps = {
   time: { wallMs: () => number; after: (delayMs: number, run: () => void) => () => void };
 };
 
-/** Starts the queue that batches status reports into proposals. */
+/** Starts the queue that batches task status reports into Raft proposals. */
 export function startReports(ports: ReportDeps) {
   const { view, time } = ports;
   const { wallMs, after } = time;
@@ -167,9 +170,10 @@ export function startReports(ports: ReportDeps) {
  * Corrects an implausible timestamp in a reported task status. A node's clock can be arbitrarily wrong, and the
  * timestamp affects restart delays and is shown to users.
  *
- * A time in the future, or before the task's creation, is replaced by the leader's time. If the task is already in the
- * reported state, the stored timestamp is used instead, and it also replaces any earlier reported time. Repeated
- * reports are then idempotent, and the store does not drop them as stale.
+ * - If the status reports a new state, a time in the future or before the task's creation is replaced by the leader's
+ *   time.
+ * - If it repeats the stored state, such a time is replaced by the stored timestamp. So is any time before the stored
+ *   timestamp. Repeated reports are then idempotent, and the store does not drop them as stale.
  */
 function withPlausibleTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
   const firstMs = (task?.createdAtMs ?? nowMs) - CLOCK_SKEW_MS_MAX;

@@ -62,8 +62,8 @@ const PLAN_DEBOUNCE_MS = 15;
 const PLAN_DELAY_MS_MAX = 200;
 const PLAN_TIMEOUT_MS = 2_000;
 /**
- * The delay before the control loops run again if the store rejected all of their proposed actions. A state change
- * triggers them earlier.
+ * If the store rejects every action that the control loops proposed, the loops run again after this delay. They run
+ * earlier if the cluster state changes.
  */
 const PLAN_RETRY_MS = 1_000;
 /**
@@ -72,17 +72,17 @@ const PLAN_RETRY_MS = 1_000;
  */
 const PLAN_ROUNDS_UNDELAYED_MAX = 50;
 /**
- * The maximum number of objects remembered as too large for a log entry, so that the warning for each is logged only
- * once.
+ * The maximum number of oversized objects to remember. An object that is too large for a Raft log entry is remembered
+ * so that its warning is logged only once.
  */
 const WARNED_MAX = 1_000;
 const WAKE_MS_MIN = 50;
 const WAKE_MS_MAX = 60_000;
-/**
- * If the periodic timer fires more than this much too late, the thread or the host is considered to have been stalled.
- */
+/** If the periodic timer is late by more than this, the thread or the host is assumed to have stalled. */
 const TICK_DELAY_MS_MAX = 500;
-/** A larger change in the offset between the wall clock and the monotonic clock counts as a clock jump. */
+/**
+ * If the offset between the wall clock and the monotonic clock changes by more than this, the wall clock has jumped.
+ */
 const CLOCK_JUMP_MS_MIN = 1_000;
 const DISPATCH_DEBOUNCE_MS = 5;
 const NOTHING_CACHED: CachedAssignments = { mark: "", payloads: [] };
@@ -118,8 +118,9 @@ export type LeaderTime = {
 
 export type Leader = {
   /**
-   * Opens a node's session. The node's complete set of assignments is emitted through `LeaderDeps.output` afterwards.
-   * @throws {ClusterError} not-found if the node was removed; failed-precondition if another node has the same address.
+   * Opens a node's session. Afterwards, all of the node's assignments are emitted through `LeaderDeps.output`.
+   * @throws {ClusterError} with code `not-found` if the node was removed, or `failed-precondition` if another node has
+   * the same address.
    */
   openSession(info: SessionInfo, held?: CachedAssignments): { heartbeatPeriodMs: number };
   closeSession(sessionId: string): void;
@@ -137,8 +138,11 @@ export type Leader = {
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
-   * Proposes task statuses, and resolves once they are applied or found to be stale.
-   * @throws {ClusterError} not-found if the session is not open; busy; deadline; not-leader if leadership is lost.
+   * Proposes task statuses to Raft, and resolves once they are applied or found to be stale.
+   * @throws {ClusterError} with one of these codes:
+   * - `not-found` if the node's session is not open.
+   * - `busy` or `deadline` if the statuses cannot be committed now and should be sent again later.
+   * - `not-leader` if leadership is lost.
    */
   report(report: {
     nodeId: string;
@@ -297,7 +301,10 @@ export function startLeader(ports: LeaderDeps): Leader {
 /** Starts the dispatch loop, which batches store changes and sends the resulting assignments to the sessions. */
 function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch) {
   let undispatched: Change[] = [];
-  /** Caches the encoded form of each update, because many sessions receive the same update, some of them only later. */
+  /**
+   * Caches the encoded form of each update, because the same update is sent to many sessions, not always at the same
+   * time.
+   */
   const packed = new WeakMap<SharedUpdate, Uint8Array>();
   const pack = (update: SharedUpdate) => {
     const bytes = packed.get(update) ?? packUpdate(update);
@@ -346,8 +353,8 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
   /** The number of consecutive planner runs that proposed at least one action. */
   let roundCount = 0;
   /**
-   * The earliest time for the next planner run. Each run is followed by a pause as long as the run itself, which leaves
-   * this thread time to apply entries.
+   * The earliest time at which the planners (orchestrators, allocator, scheduler) may run again. After each run the
+   * thread pauses for as long as the run took, so that it has time to apply Raft entries.
    */
   let earliestMs = 0;
   /** True if the last run skipped the planners and only updated node statuses, because a down node had reconnected. */
@@ -363,8 +370,8 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
 
   const plan = () => {
     cancelPlan = undefined;
-    // The previous run's proposals are still in flight. `applied` schedules the next run once they are known to be
-    // applied or lost.
+    // Do not plan while the previous run's proposals are in flight. The `applied` handler schedules the next run once
+    // they have been applied or lost.
     if (inFlight.size > 0) {
       markDirty();
       return;
@@ -374,8 +381,9 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
     const nowMs = wallMs();
     const startedMs = monotonicMs();
     const ofSessions = planSessions();
-    // A node that has just reconnected is still marked down in the store, so the planners would reschedule its tasks.
-    // Skip the planners this time, but never twice in a row, so that they still run while many nodes reconnect.
+    // A node that has just reconnected is still marked down in the store, so the control loops would reschedule its
+    // tasks. Skip the control loops for this run. Never skip two runs in a row, or many reconnecting nodes could starve
+    // the loops.
     wasForReturns = !wasForReturns && ofSessions.some((action) => endsAbsence(ports.view, action));
     const planned: Plan = wasForReturns
       ? { actions: [], reasons: [] }
@@ -403,9 +411,9 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
   };
 
   /**
-   * Sends an empty proposal (a fence) after the planners' proposals have timed out. Planning again while those
-   * proposals are merely late would create their tasks twice. Raft preserves order, so once the fence is applied, the
-   * earlier proposals have been either applied or lost.
+   * Sends an empty proposal, called a fence, after the planners' proposals have timed out. Those proposals may only be
+   * late, and planning again right away would then create their tasks twice. Raft preserves order, so once the fence is
+   * applied, each earlier proposal has been either applied or lost.
    */
   const fence = () => {
     markDirty();

@@ -2,9 +2,9 @@ import type { NetworkId, NodeId } from "../ids.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 
 /**
- * A standalone container's attachment to a cluster network (`docker run --network`). It holds its address until the
- * node reports that no container uses it. On a local-scope network, one attachment covers all of the node's containers
- * and keeps the network on that node.
+ * A standalone container's attachment to a cluster network (`docker run --network`). The attachment holds its address
+ * until the node reports that no container uses it. On a local-scope network, all of the node's containers share one
+ * attachment, which stops the node from removing the network.
  */
 export type Attachment = ObjectMeta & {
   nodeId: NodeId;

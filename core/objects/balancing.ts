@@ -1,13 +1,17 @@
 /**
- * Service labels that control load balancing, and whether tasks see the client's address:
+ * Service labels that control load balancing, and whether tasks see the client's address.
  *
- * - `shoal.balance.prefer=local`: prefers tasks on the node that balances the connection, which is the client's node or
- *   the node whose published port was contacted. Other tasks are used only if it has none.
- * - `shoal.balance.affinity=client`: sends each client address to the same task while the set of ready tasks is
- *   unchanged.
- * - `shoal.publish=<policy>`, or `shoal.publish.<port>[/<protocol>]=<policy>` for one port. With `preserve` (the
- *   default), every node accepts connections and the task sees the client's address. With `local`, only nodes with a
- *   ready task accept them. With `snat`, every node accepts them and the task sees the node's address.
+ * `shoal.balance.prefer=local` prefers tasks on the node that balances the connection. That is the client's node, or
+ * the node whose published port was contacted. Other tasks are used only if that node has none.
+ *
+ * `shoal.balance.affinity=client` sends each client address to the same task, as long as the set of ready tasks is
+ * unchanged.
+ *
+ * `shoal.publish=<policy>` applies to all published ports, and `shoal.publish.<port>[/<protocol>]=<policy>` to one. The
+ * policies are:
+ * - `preserve` (default): every node accepts connections, and the task sees the client's address.
+ * - `local`: only nodes with a ready task accept connections.
+ * - `snat`: every node accepts connections, and the task sees the node's address.
  */
 import type { Labels } from "./object-meta.ts";
 import type { ServiceSpec } from "./service.ts";

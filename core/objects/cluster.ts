@@ -73,8 +73,8 @@ export type Cluster = ObjectMeta & {
   /** The key (`SWMKEY-1-…`) that unlocks a manager at startup. It is present while autolock is enabled. */
   unlockKey?: string;
   /**
-   * The IDs of the keys that encrypt secrets in the store: `sealingId` is the key in use, and `nextId` is its
-   * replacement during a key rotation. By default, managers use their newest key.
+   * The IDs of the keys that encrypt stored secrets. `sealingId` is the key in use, and `nextId` is its replacement
+   * during a key rotation. If no ID is set, managers use their newest key.
    */
   dataKeys?: { sealingId?: string; nextId?: string };
   /** The CIDR blocks from which overlay subnets are allocated. */

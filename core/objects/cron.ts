@@ -25,8 +25,8 @@ export type CronTimes = {
 const MINUTE_MS = 60_000;
 const HOUR_MINUTES = 60;
 /**
- * How far ahead to search for the next matching time. The rarest schedule is 29 February on a given weekday, which
- * occurs every 28 years, or after 40 years around 1900 and 2100.
+ * How far ahead to search for the next matching time. The rarest schedule is 29 February on a given weekday. It
+ * normally recurs after 28 years, but after 40 years around 1900 and 2100.
  */
 const AHEAD_MS_MAX = 40 * 366 * 86_400_000;
 /** The maximum number of search steps, each of which advances by at most a day. */
@@ -181,7 +181,7 @@ function isDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock)
 /** The possible sizes of a backward clock change. It is an hour in most places. */
 const PUT_BACK_MINUTES = [30, 60, 90, 120, 150, 180];
 
-/** Reports whether this local time has already occurred today, before the clocks were put back. */
+/** Reports whether this local time is occurring for the second time today, because the clocks were put back. */
 function isRepeatedLocalTime(
   times: CronTimes,
   zone: TimeZone,

@@ -1,7 +1,7 @@
 /**
- * Generic resources are user-defined: either named (`gpu=UUID-1`, each given to one task) or discrete (`ssd=3`,
- * counted). Nodes advertise both kinds through the engine's `node-generic-resources`. Services request amounts, and a
- * task gets specific names if its node has named resources. The shape is the Docker API's.
+ * A user-defined resource, in the Docker API's format. A named resource (`gpu=UUID-1`) is given to one task. A discrete
+ * resource (`ssd=3`) is only counted. Nodes advertise both kinds through the engine's `node-generic-resources` setting.
+ * A service requests an amount. If the node has named resources, each task is assigned specific names.
  *
  * Source: SwarmKit api/genericresource.
  */
@@ -10,8 +10,8 @@ export type GenericResource =
   | { DiscreteResourceSpec: { Kind: string; Value: number } };
 
 /**
- * Parses a list of generic resources from an API client or a Docker Engine. It drops malformed items and items with an
- * amount of zero (a field that Go's JSON encoding omits).
+ * Parses a list of generic resources from an API client or a Docker Engine. Malformed items are dropped. So are items
+ * with an amount of zero, which Go's JSON encoder sends without a value.
  */
 export function readGenericResources(list: readonly unknown[]): GenericResource[] {
   const resources: GenericResource[] = [];
@@ -41,11 +41,14 @@ function textOf(value: unknown): string {
   return typeof value === "string" ? value : "";
 }
 
-/** Validates a service's generic reservations, which must be amounts. Returns an error message, or undefined. */
+/**
+ * Validates a service's generic resource reservations. Each must request an amount, not a named resource. Returns an
+ * error message, or undefined if all are valid.
+ */
 export function genericReservationProblem(list: readonly unknown[]): string | undefined {
   for (const item of list) {
     const named = partOf(item, "NamedResourceSpec");
-    // Services may reserve only amounts, not named resources. Source of the message: SwarmKit
+    // A service may reserve only an amount of a resource, not a named resource. The error message comes from SwarmKit
     // api/genericresource/validate.go.
     if (named) return `invalid argument for resource ${textOf(named["Kind"])}`;
     const { Kind, Value } = partOf(item, "DiscreteResourceSpec") ?? {};

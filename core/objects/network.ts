@@ -5,9 +5,11 @@ export type NetworkSpec = {
   Name: string;
   Labels: Labels;
   /**
-   * The network driver. It is `overlay`; or `host`, `bridge` or `null` for the predefined networks; or a local-scope
-   * driver (macvlan, ipvlan, bridge or a plugin), with which each node creates its own instance of the network
-   * (`isNodeLocal`).
+   * The network driver, which is one of:
+   * - `overlay`.
+   * - `host`, `bridge` or `null`, for the predefined networks.
+   * - A local-scope driver (macvlan, ipvlan, bridge or a plugin). Each node then creates its own instance of the
+   *   network (`isNodeLocal`).
    */
   Driver: string;
   Options: Record<string, string>;
@@ -49,8 +51,8 @@ export function isOverlay(network: Network): boolean {
 }
 
 /**
- * Reports whether each node creates this cluster network with a local engine driver (macvlan, ipvlan, bridge) when a
- * task needs it. The engine then assigns the addresses, and there are no virtual IPs.
+ * Reports whether this cluster network uses a local engine driver (macvlan, ipvlan, bridge). Each node creates such a
+ * network when a task needs it. The engine assigns the addresses, and there are no virtual IPs.
  */
 export function isNodeLocal(network: Network): boolean {
   return !network.predefined && network.spec.Driver !== "overlay";

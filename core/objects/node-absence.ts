@@ -14,12 +14,13 @@ export const DOWN_AFTER_LABEL = "shoal.down-after";
 export const RESTART_HOLD_LABEL = "shoal.restart-hold";
 /**
  * How long the leader waits for a restarting agent before it reschedules the node's tasks. An agent restart takes about
- * ten seconds. A host reboot is announced as a shutdown and does not get this wait.
+ * ten seconds. The leader does not wait for a host that reboots, because its agent announces a shutdown instead of a
+ * restart.
  */
 export const RESTART_HOLD_MS_DEFAULT = 30_000;
 /**
- * How long the leader waits for an agent that is being upgraded before it reschedules the node's tasks. It allows for a
- * new binary that hangs and is rolled back within two minutes.
+ * How long the leader waits for an agent that is being upgraded before it reschedules the node's tasks. The wait is
+ * long enough for a hung new binary to be rolled back, which takes up to two minutes.
  */
 const UPGRADE_HOLD_MS_DEFAULT = 150_000;
 const ABSENCE_MS_MAX = 24 * 3_600_000;

@@ -19,9 +19,9 @@ export function describeAhead(aheadMs: number): string | undefined {
 }
 
 /**
- * Returns the correction that a manager must apply to the time it currently uses. `own` is the offset of its own clock
- * from that time, and `told` has the offsets of the other managers' clocks. The result is the offset on which a
- * majority of the managers agree, or `own` if there is no majority.
+ * Returns the correction that a manager must apply to its current cluster time. Each input is the offset of a clock
+ * from that time: `own` for this manager's clock, and `told` for those of the other managers. The result is the offset
+ * on which a majority agrees, or `own` if there is no majority.
  */
 export function agreedAheadMs(own: number, told: readonly number[]): number {
   const votes = [own, ...told];

@@ -10,7 +10,10 @@ import type { NodeDescription } from "./node.ts";
 
 /** The maximum size of a node's description, as JSON. */
 export const DESCRIPTION_BYTES_MAX = 64 * 1024;
-/** The space guaranteed to labels, plugins and resources, however large the other fields are. */
+/**
+ * The minimum space in a node description for its labels, plugins and resources. They get this space even if the other
+ * fields are large.
+ */
 const LISTS_BYTES_MIN = 16 * 1024;
 
 /** Returns the description, truncated to the size limit if necessary. */

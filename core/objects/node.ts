@@ -49,11 +49,14 @@ export type NodeDescription = {
    */
   behind?: string;
   /**
-   * True if the node is behind a NAT that forwards incoming traffic to it, as the user declared with --advertise-addr.
-   * The leader sets this field.
+   * True if the node is behind a NAT that forwards incoming traffic to it. The user declares this by passing the NAT's
+   * address to --advertise-addr. The leader sets this field.
    */
   isLetThrough?: boolean;
-  /** The object kinds added since 0.1.0 that the node supports (KNOWN_KINDS). Not in the Docker API. */
+  /**
+   * The object kinds that the node supports (KNOWN_KINDS). Only kinds added after version 0.1.0 are listed. Not in the
+   * Docker API.
+   */
   knows?: string[];
   /**
    * Describes a firewall problem that blocks traffic from other nodes, and its fix. Shown as the node's status message.
@@ -68,8 +71,8 @@ export type NodeDescription = {
   cut?: string;
 };
 /**
- * The kinds of store object added since version 0.1.0. An object of such a kind must not be created until all managers
- * support the kind, or their states would diverge.
+ * The kinds of store object that were added after version 0.1.0. Do not create such an object until all managers
+ * support its kind. Otherwise the managers' states would diverge.
  */
 export const KNOWN_KINDS = ["stack"] as const;
 /** The maximum number of IPv4 addresses, and of IPv6 addresses, that a node reports. */
@@ -108,7 +111,8 @@ export type NodeObject = ObjectMeta & {
   description?: NodeDescription;
   status: {
     state: NodeState;
-    message: string /** The remote address of the node's session, without the port. */;
+    message: string;
+    /** The remote address of the node's session, without the port. */
     addr: string;
   };
   /** The role in the node's certificate. It follows `spec.Role` once a promotion or demotion takes effect. */
@@ -116,8 +120,8 @@ export type NodeObject = ObjectMeta & {
   /** The `host:port` at which other nodes reach this manager's RPC server. Present while the node is a Raft member. */
   managerAddr?: string;
   /**
-   * Managers only, during a rotation of the key that encrypts secrets: the ID of the new key
-   * (`cluster.dataKeys.nextId`), set once this manager has stored that key on disk.
+   * The ID of the new key for encrypting secrets (`cluster.dataKeys.nextId`). A manager sets it during a key rotation,
+   * once it has stored that key on disk. Absent on workers.
    */
   dataKeyId?: string;
   /**

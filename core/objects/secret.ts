@@ -1,8 +1,9 @@
 import type { Labels, ObjectMeta } from "./object-meta.ts";
 
 /**
- * SecretSpec and ConfigSpec in the Docker API's shape; `Data` is base64. A secret's data is stored encrypted in
- * `Sealed` instead, with a key that is kept outside the store. Nodes receive it as `Data`.
+ * SecretSpec and ConfigSpec in the Docker API's format. `Data` is base64. The store keeps a secret's data encrypted in
+ * `Sealed` instead of in `Data`. The encryption key is kept outside the store. Nodes receive the decrypted data in
+ * `Data`.
  */
 export type SecretSpec = {
   Name: string;

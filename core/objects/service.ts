@@ -118,8 +118,8 @@ export function completionsOf(
 }
 
 /**
- * The maximum number of tasks per service, which exceeds the size of any usual network. It keeps a typo in `docker
- * service scale` from exhausting every manager's memory.
+ * The maximum number of tasks per service. It is more than a typical network has addresses for. The limit keeps a typo
+ * in `docker service scale` from exhausting every manager's memory.
  */
 export const TASKS_OF_SERVICE_MAX = 100_000;
 

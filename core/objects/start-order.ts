@@ -19,7 +19,10 @@ const CONDITIONS = ["started", "healthy", "completed"] as const;
 export type StartCondition = (typeof CONDITIONS)[number];
 export type Dependency = { serviceName: string; condition: StartCondition };
 
-/** Returns the dependencies in a service's labels. An invalid label, which the API rejects, yields none. */
+/**
+ * Returns the dependencies listed in a service's labels. Returns an empty list for an invalid label, although the API
+ * rejects such labels.
+ */
 export function dependenciesOf(labels: Labels | undefined): Dependency[] {
   const read = parse(labels?.[DEPENDS_ON_LABEL]);
   return typeof read === "string" ? [] : read;

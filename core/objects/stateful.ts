@@ -84,7 +84,7 @@ export function moveSlot(
   return { ...service.slots, [slot]: nodeId === undefined ? rest : { ...rest, nodeId } };
 }
 
-/** Returns the service's `slots` without one slot, which discards its pinned node and addresses. */
+/** Returns a copy of the service's `slots` with one slot removed. That slot loses its pinned node and its addresses. */
 export function forgetSlot(service: Service, slot: number): NonNullable<Service["slots"]> {
   const { [slot]: _forgotten, ...rest } = service.slots ?? {};
   return rest;
@@ -134,8 +134,8 @@ function shapeProblem(spec: ServiceSpec): string | undefined {
 }
 
 /**
- * Returns an error message if the DNS name of a stateful slot (`<service>-<slot>`) would equal the name of another
- * service. It checks `spec` against each of the `others`, in both directions.
+ * Returns an error message if a stateful service's replica name (`<service>-<slot>`) equals another service's name,
+ * which would clash in DNS. The stateful service may be `spec` or one of the `others`.
  */
 export function slotNameProblem(
   spec: ServiceSpec,

@@ -45,8 +45,9 @@ export type ContainerSpec = {
   /** A shoal extension: container options that the Docker API lacks, as the user specified them. */
   Shoal?: ContainerOptions;
   /**
-   * The options that the node applies, which the API layer resolves from `Shoal` and the `shoal.…` labels. They are
-   * part of the task's spec, so that changing such a label replaces the tasks. The API never returns them.
+   * The container options that the node applies. The API layer computes them from the `Shoal` field and the `shoal.…`
+   * labels, and never returns them to clients. They are stored in the task's spec, so that changing such a label
+   * replaces the tasks.
    */
   EngineOptions?: ContainerOptions;
 };
@@ -182,14 +183,15 @@ export type TaskStatus = {
    */
   startedAgain?: {
     count: number;
-    atMs: UnixMs /** The reason why the task had exited. */;
+    atMs: UnixMs;
+    /** The reason why the task had exited. */
     why: string;
   };
 };
 
 /**
- * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. `isOpen` is
- * false only once the port has stayed closed for a while.
+ * Whether a task was found listening on a port. `port` is a value such as `80/tcp`, or `any` for any port. A port is
+ * recorded as closed only after it has stayed closed for a while.
  */
 export type PortSeen = { port: string; isOpen: boolean };
 
@@ -222,7 +224,8 @@ export type Task = ObjectMeta & {
   /** The task's networks and addresses, set by the allocator. Absent while the task's state is `new`. */
   networks?: TaskNetwork[];
   /**
-   * A copy of the service's ports from when the task's addresses were allocated, with the published ports filled in.
+   * The service's ports, with the published port numbers filled in. They are copied when the task's addresses are
+   * allocated.
    */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: string }[];
   /**
@@ -230,8 +233,8 @@ export type Task = ObjectMeta & {
    */
   startAfterMs?: UnixMs;
   /**
-   * In a stop-first update: the old task in the same slot, which keeps running until this task has pulled its image and
-   * is ready to start (orchestrator/prepared-update.ts).
+   * In a stop-first update, the ID of the old task that this task replaces. The old task keeps running until this task
+   * has pulled its image and is ready to start (orchestrator/prepared-update.ts).
    */
   replaces?: TaskId;
   /**
@@ -239,7 +242,10 @@ export type Task = ObjectMeta & {
    * the reason.
    */
   movedFrom?: { nodeId: NodeId; why: string };
-  /** The cluster's default log driver at creation, if the service specifies none. Source: SwarmKit, NewTask. */
+  /**
+   * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
+   * Source: SwarmKit, NewTask.
+   */
   logDriver?: LogDriver;
   /** Jobs only: the number of the job run to which this task belongs. Source: SwarmKit, JobIteration. */
   jobIteration?: number;
@@ -251,13 +257,13 @@ export type Task = ObjectMeta & {
    */
   recentFailures?: { taskId: TaskId; nodeId: NodeId; atMs: UnixMs }[];
   /**
-   * The ports on which earlier tasks in this slot were or were not found listening. The node uses them to decide how
-   * long to wait for this task to listen.
+   * The results of port checks on this replica's earlier tasks: which ports were listening and which were not. The node
+   * uses them to decide how long to wait for this task to listen.
    */
   portsSeenBefore?: PortSeen[];
   /**
-   * Replaces `createdAtMs` for ordering tasks within a slot, if a clock change would otherwise sort this task before
-   * its predecessors. Older managers use only `createdAtMs`.
+   * Overrides `createdAtMs` when the tasks of a slot are sorted. It is set if a clock change would otherwise sort this
+   * task before its predecessors. Older managers ignore it.
    */
   orderMs?: UnixMs;
   /**
@@ -267,7 +273,10 @@ export type Task = ObjectMeta & {
   runningAtMs?: UnixMs;
 };
 
-/** Returns the slot number that users see: from 1 for services and from 0 for jobs. Global tasks have none. */
+/**
+ * Returns the slot number to show to users. Numbering starts at 1 for services and at 0 for jobs. Returns undefined for
+ * global tasks.
+ */
 export function shownSlot(task: Pick<Task, "slot" | "jobIteration">): number | undefined {
   if (task.slot === 0) return undefined;
   return task.jobIteration === undefined ? task.slot : task.slot - 1;

@@ -16,8 +16,9 @@ export const WHEN_SILENT_LABEL = "shoal.when-silent";
 const STOP_MS_MIN = 10_000;
 const STOP_MS_MAX = 24 * 3_600_000;
 /**
- * With `shoal.when-silent=stop:<duration>`, the managers wait this much longer than the duration before they start
- * replacements, because the node may have noticed the disconnection later than they did.
+ * With the label `shoal.when-silent=stop:<duration>`, the managers wait for the duration plus this margin before they
+ * start replacement tasks. The margin is needed because the node may notice the disconnection later than the managers
+ * do.
  */
 const STOP_MARGIN_MS = 15_000;
 

@@ -1,18 +1,23 @@
 /**
- * Moves a replicated service's tasks off drained nodes according to its update config, at most `Parallelism` slots at a
- * time (default 1; 0 means all). With start-first, the successor is running before the old task stops. With stop-first,
- * it is prepared first (prepared-update.ts) if any node can take it. Docker Swarm instead stops all tasks at once, so a
- * service on a single node is down while its replacements pull and start.
+ * Moves a replicated service's tasks off drained nodes, following the service's update config. At most `Parallelism`
+ * slots move at a time (default 1; 0 means all). Docker Swarm instead stops all tasks at once, so a service on a single
+ * node is down while its replacements start.
  *
- * All progress is derived from the store. A slot is "moving" while its newest task is not yet running and that task's
- * predecessor did not exit by itself. Slots being updated therefore count, but restarts do not, so a crash loop cannot
- * block a drain. An outdated task is left to the update that will replace it, unless the update is paused or its new
- * task cannot be scheduled.
+ * - With start-first, the old task stops once its replacement is running.
+ * - With stop-first, the old task stops once its replacement is prepared (prepared-update.ts), provided that some node
+ *   can take the replacement.
+ * - If a replacement starts and fails, the restart policy retries it. The old task keeps serving meanwhile.
+ * - A task with an outdated spec is left for the rolling update to replace. The drain moves it only if that update is
+ *   paused or cannot schedule the new task.
  *
- * Timeouts: an unschedulable successor blocks other slots for PLACE_WAIT_MS, and a scheduled one that does not start
- * blocks them until the progress deadline. A start-first move waits for that deadline in both cases, and then stops the
- * old task anyway. A successor that starts and fails is retried by the restart policy, while the old task keeps
- * serving.
+ * Progress is derived from the store. A slot counts as moving until its newest task is running. This includes slots
+ * that are being updated. It excludes slots whose previous task exited by itself, so that a crash loop cannot block a
+ * drain.
+ *
+ * Timeouts:
+ * - A replacement that cannot be scheduled blocks other slots for PLACE_WAIT_MS.
+ * - A replacement that is scheduled but does not start blocks other slots until the progress deadline.
+ * - In both cases, start-first stops the old task at the progress deadline.
  */
 import type { TaskId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
@@ -31,11 +36,11 @@ export const PLACE_WAIT_MS = 60_000;
 export type Moves = {
   /** The tasks on drained nodes that keep running for now. */
   staying: Set<TaskId>;
-  /** The tasks in `staying` for which a replacement is created now. */
+  /** The subset of `staying` that gets a replacement task in this run. */
   followed: Set<TaskId>;
   /**
-   * The tasks in `followed` that stop as soon as their replacement is ready to start, instead of once it is running
-   * (stop-first order).
+   * The tasks in `followed` that use the stop-first order. Each is stopped as soon as its replacement is ready to
+   * start.
    */
   relieved: Set<TaskId>;
   /** The keys of the slots that are being moved off a drained node, including slots whose move starts now. */
@@ -43,8 +48,8 @@ export type Moves = {
 };
 
 /**
- * Decides which of the service's tasks on drained nodes are moved now and which keep running for the moment. `slots`
- * are the service's slots that have tasks and are not being scaled away.
+ * Decides which of the service's tasks on drained nodes move now, and which keep running until later. `slots` lists the
+ * service's slots that have tasks, except those being removed by a scale-down.
  */
 export function planMoves(draft: PlanDraft, service: Service, slots: readonly Slot[]): Moves {
   const moves: Moves = {
@@ -66,8 +71,8 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   };
   for (const slot of slots) {
     const wanted = activeTasksIn(draft, slot);
-    // Only running tasks are moved gradually. A task that is not running serves no traffic, so it is replaced
-    // immediately elsewhere.
+    // Move only running tasks gradually. Other tasks serve no traffic, so they are replaced on another node
+    // immediately.
     const leaving = wanted.filter(
       (task) => task.status.state === "running" && lossOf(draft.view, task) === "node-drained",
     );
@@ -92,15 +97,15 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
   }
   const { Parallelism = 1, Order } = service.spec.UpdateConfig ?? {};
   for (const { slot, leaving, isRetry } of waiting) {
-    // A slot whose move has already begun may continue regardless of the parallelism limit, even if its replacement
-    // task was lost.
+    // The parallelism limit applies only to starting a move. A slot that is already moving to another node may
+    // continue, even if its replacement task was lost.
     const isTurn = isRetry || moves.moving.has(slot.key) || moves.moving.size < Parallelism;
     if (!isTurn && Parallelism !== 0) continue;
     if (!isRetry) moves.moving.add(slot.key);
     for (const task of leaving) {
       const isRelieved = Order !== "start-first";
-      // Keep the old task running until its replacement is ready, unless the old task is outdated. In that case the
-      // service's update cannot be scheduled, so the replacement could not be scheduled either.
+      // Keep the old task running until its replacement is ready. Do not wait if the old task has an outdated spec:
+      // that means the new spec cannot be scheduled, so the replacement would never become ready.
       const canWait =
         leaving.length === 1 && !isOutdated(task) && canPrepareSuccessor(draft, service);
       if (isRelieved && !canWait) {
@@ -115,9 +120,8 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
 }
 
 /**
- * Reports whether the replacements for the `leaving` tasks, which are on drained nodes, have used up the restart
- * policy's attempts. The old tasks then keep running on the drained nodes, because further replacements would be
- * created in a tight loop.
+ * Reports whether replacing the `leaving` tasks has failed as often as the restart policy allows. These tasks are on
+ * drained nodes. If so, they keep running there, because further replacements would be created in a tight loop.
  */
 function hasExhaustedRestarts(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
   const after = slot.tasks.slice(1 + slot.tasks.findLastIndex((task) => leaving.includes(task)));
@@ -128,7 +132,10 @@ function hasExhaustedRestarts(service: Service, slot: Slot, leaving: readonly Ta
   return failed !== undefined && !mayRestart(policy, failed, slot.tasks);
 }
 
-/** Reports whether the tasks on drained nodes should stop now, although their successor `newest` is not running yet. */
+/**
+ * Reports whether the tasks on drained nodes should stop now, even though their replacement (`newest`) is not running
+ * yet.
+ */
 function shouldStopFor(
   draft: PlanDraft,
   service: Service,
@@ -138,8 +145,8 @@ function shouldStopFor(
   const isPrepared = leaving.some(
     (old) =>
       isPreparedFor(newest, old) &&
-      // An unschedulable replacement also stops the old task, unless it belongs to an update: a bad new spec must not
-      // take the service down.
+      // Also stop the old task if its replacement is unschedulable. Do not do this during an update, because a bad new
+      // spec must not take the service down.
       (isReadyFor(draft, newest) || (isUnschedulable(newest) && !isOutdated(old))),
   );
   return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
@@ -176,8 +183,8 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
 }
 
 /**
- * Reports whether `waitMs` has elapsed since `sinceMs`. If not, it requests another orchestrator run for the end of the
- * wait, unless the wait is infinite.
+ * Reports whether `waitMs` has elapsed since `sinceMs`. If not, it schedules another orchestrator run for the time when
+ * the wait ends. Nothing is scheduled for an infinite wait.
  */
 function isOver(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
   const atMs = endOfWait(draft, sinceMs, waitMs);

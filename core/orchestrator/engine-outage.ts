@@ -16,14 +16,14 @@ import { pinnedNodeOf } from "../placement/stateful.ts";
  */
 export const STRANDED_AFTER_MS = 5_000;
 /**
- * The longer wait for tasks in the state `starting`. Their container may already be running and lack only the result of
- * its health check, which needs the engine.
+ * A longer wait before a task in the `starting` state is moved off a node whose engine is down. Its container may
+ * already be running, and only waiting for the engine to report a health check result.
  */
 export const STARTING_STRANDED_AFTER_MS = 60_000;
 
 /**
- * Returns the unstarted tasks to shut down now because the node's Docker Engine is down. Tasks that cannot be replaced
- * on another node are not returned; they wait for the engine to recover.
+ * Returns the tasks that have not started and must be shut down because the node's Docker Engine is down. A task that
+ * cannot be replaced on another node is left out, and waits for the engine to recover.
  */
 export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   if (!engineOutageOf(node) || !mayServe(node)) return [];
@@ -40,7 +40,8 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   });
   return stranded.filter(({ status }) => {
     const waitMs = status.state === "starting" ? STARTING_STRANDED_AFTER_MS : STRANDED_AFTER_MS;
-    // The start of the outage is not stored. `node.updatedAtMs` is a safe substitute, because it is never earlier.
+    // The start time of the outage is not stored, so use `node.updatedAtMs`. This is safe because it is never earlier
+    // than the real start.
     const dueMs = endOfWait(draft, node.updatedAtMs, waitMs);
     if (nowMs < dueMs) wakeAt(draft, dueMs);
     return nowMs >= dueMs;

@@ -58,7 +58,7 @@ export const planJobs: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** Reports whether a cron job has yet to run for the first time. Creating it does not start a run. */
+/** Reports whether a cron job is still waiting for its first run. Creating a cron job does not start a run. */
 function isBeforeFirstRun(view: ClusterView, service: Service): boolean {
   if (!isScheduled(service.spec) || service.jobStatus?.iteration !== 0) return false;
   return view.tasksByService(service.id).length === 0;
@@ -81,8 +81,8 @@ function planReplicatedJob(
   for (let number = 1; number <= slotMax; number += 1) {
     const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
     if (slot.tasks.length > 0) continue;
-    // The slot may already be in `active` because a task of the previous run is still stopping in it. The new task then
-    // waits until that task has stopped.
+    // The slot may already be in `active`, if its task from the job's previous run is still stopping. The new task then
+    // waits for the old task to stop.
     active.add(number);
     if (active.size > concurrentMax) break;
     createTask(draft, { service, slot });

@@ -67,8 +67,8 @@ export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task)
 }
 
 /**
- * Stops `old` once its replacement `newcomer` is ready to start, or cannot get a node or an address while `old` exists.
- * Returns true if it stopped `old`.
+ * Stops the task `old` in two cases: its replacement (`newcomer`) is ready to start, or the replacement cannot get a
+ * node or an address while `old` exists. Returns true if it stopped `old`.
  */
 export function stopIfSuperseded(draft: PlanDraft, newcomer: Task, old: Task): boolean {
   const { state, err } = newcomer.status;

@@ -8,7 +8,10 @@ import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 
 export const PROGRESS_DEADLINE_LABEL = "shoal.update.progress-deadline";
-/** The default deadline. The health check's start period and the stop grace period are added to it. */
+/**
+ * The default progress deadline of an update. The health check's start period and the stop grace period are added to
+ * it.
+ */
 export const PROGRESS_DEADLINE_DEFAULT_MS = 10 * 60_000;
 
 /**

@@ -1,17 +1,20 @@
 /**
- * The task reaper. It deletes stopped tasks with the desired state `remove`, history beyond the retention limit
- * (earliest end first), and the tasks of removed services and nodes.
+ * The task reaper. It deletes:
+ * - stopped tasks with the desired state `remove`;
+ * - task history beyond the retention limit, starting with the task that ended first;
+ * - the tasks of removed services and nodes.
  *
- * Other planners derive their state from task history, so the reaper exceeds the limit to keep:
- * - MaxAttempts dead tasks plus the slot's current tasks, for the restart policy;
+ * Other control loops derive their state from task history, so these tasks are kept even beyond the limit:
+ * - MaxAttempts dead tasks plus the slot's current tasks, which the restart policy needs;
  * - three tasks per slot during an update;
- * - the newest task of a slot, or a slot stopped by its restart policy would be refilled;
- * - one scheduled task of a service with dependencies, or the service would wait for them again;
+ * - the newest task of each slot, so that a slot stopped by its restart policy is not refilled;
+ * - one scheduled task of a service with dependencies, so that the service does not wait for them again;
  * - the completed tasks of a job's latest run, which show the slots that are done.
  *
- * A task whose node was removed, or has been down for ORPHAN_AFTER_MS, becomes `orphaned`, which releases its addresses
- * and resources. A task on a down node is exempt while no other task serves its slot, because it resumes serving if the
- * node returns. So is a stateful task on its pinned node, whose volume must not get a second writer.
+ * A task becomes `orphaned` if its node was removed or has been down for ORPHAN_AFTER_MS. This releases its addresses
+ * and resources. On a down node, two kinds of task are exempt:
+ * - a task whose slot has no other serving task, because it resumes serving if the node returns;
+ * - a stateful task on its pinned node, because its volume must not get a second writer.
  *
  * Source: SwarmKit manager/orchestrator/taskreaper and manager/dispatcher.
  */
@@ -101,8 +104,8 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (staysOnDisconnect(service?.spec.Labels)) return undefined;
   const isHome = service && pinnedNodeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
   if (isHome) return undefined;
-  // The time at which the node was marked down is not stored. `updatedAtMs` is a safe substitute, because it is never
-  // earlier.
+  // The time at which the node was marked down is not stored, so use `updatedAtMs`. This is safe because it is never
+  // earlier than the real time.
   const orphanAtMs = node.updatedAtMs + ORPHAN_AFTER_MS;
   if (draft.nowMs >= orphanAtMs) return "its node has been down for 24 hours";
   wakeAt(draft, orphanAtMs);
@@ -143,9 +146,10 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
 }
 
 /**
- * Sorts a slot's tasks, given in creation order, into the order in which their history is deleted. They are sorted by
- * end time, because an old task can outlive the failed tasks that were meant to replace it in a start-first update. The
- * failures that count towards MaxAttempts come last, because deleting one would allow another restart attempt.
+ * Sorts a slot's tasks into the order in which old tasks are deleted. `tasks` must be in creation order.
+ *
+ * Tasks are sorted by end time, because in a start-first update an old task can outlive its failed replacements. Failed
+ * tasks that count towards MaxAttempts come last, because deleting one would allow an extra restart.
  */
 function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): Task[] {
   const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
@@ -167,8 +171,8 @@ function startOf(service: Service | undefined, tasks: readonly Task[]): Task | u
 }
 
 /**
- * Returns the first task of the current update that exited by itself. It must not be deleted, because the update's
- * delay and monitor period are measured from it.
+ * Returns the first task of the current update that exited by itself. That task must not be deleted, because the
+ * update's delay and monitor period are measured from it.
  */
 function attemptOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (!service || !isUpdateActive(service)) return undefined;
@@ -186,8 +190,8 @@ function limitOf(view: ClusterView, serviceId: string, wantedCount: number): num
   const isUpdating = service !== undefined && isUpdateActive(service);
   return Math.max(
     limit,
-    // Keep MaxAttempts dead tasks in addition to the live ones. During an update, the old task may still be running
-    // while its replacements use up the attempts.
+    // Keep MaxAttempts dead tasks in addition to the live tasks. During an update, the old task may still be running
+    // while its replacements fail and use up the restart attempts.
     attemptsMax > 0 ? attemptsMax + Math.max(1, wantedCount) : 0,
     isUpdating ? HISTORY_DURING_UPDATE_MIN : 0,
   );

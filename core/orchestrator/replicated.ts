@@ -66,8 +66,8 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   }
   const touched = new Set<string>();
   const restless = hasHomes ? kept : kept.filter((slot) => !isQuiet(draft.view, service, slot));
-  // Skip the gradual move off drained nodes for stateful services. Their slots are pinned, so waiting for replacements
-  // would only delay the drain.
+  // Do not move a stateful service off drained nodes gradually. Its replicas are pinned to their nodes, so waiting for
+  // replacements would only delay the drain.
   const moves = hasHomes ? undefined : planMoves(draft, service, restless);
   for (const slot of restless) {
     if (planSlotRestart(draft, service, slot, moves)) touched.add(slot.key);
@@ -113,7 +113,8 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
       continue;
     }
     missing -= 1;
-    // A slot with a stored record has run before, so it does not wait for the lower-numbered slots to be running.
+    // Only a slot that has never run waits for the lower-numbered slots. A slot listed in `service.slots` has run
+    // before.
     if (isHeld && service.slots?.[number] === undefined) continue;
     createTask(draft, { service, slot });
     isHeld ||= isInTurn;

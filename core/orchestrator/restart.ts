@@ -1,11 +1,12 @@
 /**
  * Replaces tasks that have exited or lost their node.
  *
- * All state is derived from the slot's task history. The number of dead tasks with this spec version gives the
- * attempts, and the replacement's `startAfterMs` holds the delay. The reaper therefore retains MaxAttempts dead tasks.
+ * All state is derived from the slot's task history. The number of restart attempts is the number of dead tasks with
+ * the current spec version, so the task reaper keeps MaxAttempts dead tasks. The restart delay is stored in the
+ * replacement's `startAfterMs`.
  *
- * Source: SwarmKit manager/orchestrator/restart. Unlike SwarmKit, only a task's own exits (failed, rejected, complete)
- * use up attempts, and there is no delay after a node is lost.
+ * Source: SwarmKit manager/orchestrator/restart. Unlike in SwarmKit, only a task's own exits (failed, rejected,
+ * complete) count as attempts, and there is no delay after a node is lost.
  */
 import type { UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
@@ -33,8 +34,8 @@ import { isTaskDirty } from "../placement/task-dirty.ts";
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";
 
 /**
- * Returns the reason why the task must be replaced, or undefined if it can stay. A task stays if its node's state is
- * unknown, or if its node is down and its stateful slot is pinned to that node.
+ * Returns why the task must be replaced, or undefined if it can stay. A task stays if its node's state is unknown. A
+ * stateful task also stays if it is pinned to a node that is down.
  */
 export function lossOf(
   view: ClusterView,
@@ -52,8 +53,8 @@ export function lossOf(
       const isWaitedFor = homeId === node.id || mayStay;
       if (!isWaitedFor) return "node-lost";
     } else if (node.spec.Availability === "drain") return "node-drained";
-    // With `shoal.when-silent=stay`, do not replace a task while its node's engine is down. The replacement could only
-    // run on another node, which that label forbids.
+    // With `shoal.when-silent=stay`, do not replace a task while the Docker Engine on its node is down. The replacement
+    // would have to run on another node, and the label forbids that.
     const isHeld = engineOutageOf(node) && node.spec.Availability !== "drain";
     if (isHeld && staysOnDisconnect(view.service(task.serviceId)?.spec.Labels)) return undefined;
   }
@@ -73,7 +74,10 @@ function startAfterMs(draft: PlanDraft, service: Service, slot: Slot, task: Task
   return heldUntilMs + restartDelayMs(service.spec.TaskTemplate.RestartPolicy);
 }
 
-/** Returns the node that the slot is leaving and why, for the event log. It is undefined if the task simply exited. */
+/**
+ * Returns the node that the slot is moving away from, and the reason, for the event log. Returns undefined if the task
+ * simply exited.
+ */
 function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"] {
   const { nodeId, status } = task;
   if (nodeId === undefined || slot.nodeId !== undefined) return undefined;
@@ -90,10 +94,11 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
 }
 
 /**
- * Replaces a slot's tasks that have exited or lost their node, and stops them, unless their node is merely down and may
- * return. Tasks on drained nodes are replaced immediately, unless `moves` lists them as staying for now. Returns true
- * if a task was created. If the restart policy allows no replacement, the slot stays stopped (`isStopped`) until the
- * service is updated.
+ * Replaces a slot's tasks that have exited or lost their node. Returns true if a task was created.
+ *
+ * - A replaced task is stopped, unless its node is down and may return.
+ * - A task on a drained node is replaced immediately, unless it is in `moves.staying`.
+ * - If the restart policy allows no replacement, the slot stays stopped (`isStopped`) until the service is updated.
  */
 export function planSlotRestart(
   draft: PlanDraft,
@@ -107,21 +112,22 @@ export function planSlotRestart(
   const lost = wanted.filter((task) => {
     if (moves?.staying.has(task.id)) return false;
     const loss = lossOf(view, task, slot.stateful);
-    // A task is prepared during its restart delay, so it can be rejected (for example, no such image) before the delay
-    // ends. Replace it only after the delay, to avoid a tight loop.
+    // A task's container is created during its restart delay, so the task can be rejected before the delay ends, for
+    // example for a missing image. Wait for the end of the delay before replacing the task, to avoid a tight loop.
     if (loss !== "dead" || (task.startAfterMs ?? 0) <= nowMs) return loss !== undefined;
     wakeAt(draft, task.startAfterMs ?? 0);
     return false;
   });
   const kept = wanted.filter((task) => !lost.includes(task));
   for (const task of lost) updateTask(draft, task, { desiredState: "shutdown" });
-  // Choose the task whose exit the restart policy is applied to. A lost task that was meant to be running takes
-  // precedence, even if another task has a later creation time.
+  // Choose the task to which the restart policy is applied. Prefer a lost task that should have been running, even if
+  // the slot has a newer task.
   const newest = wanted.length > 0 ? lost.at(-1) : lastTaskIn(view, slot);
   const last = newest ?? kept.findLast(isFollowed);
   if (last === undefined) return false;
-  // Create a replacement if the slot has no other task that stays, or if the lost task was the new task of a
-  // start-first update and only outdated tasks remain.
+  // A replacement is needed in two cases:
+  // - No other task remains in the slot.
+  // - The lost task was the new task of a start-first update, and only outdated tasks remain.
   const isNeeded =
     kept.every(isFollowed) ||
     (!isTaskDirty(view, service, last) && kept.every((task) => isTaskDirty(view, service, task)));
@@ -140,8 +146,8 @@ export function planSlotRestart(
 }
 
 /**
- * Reports whether the restart policy has stopped the slot for good: it has no task that should run (not counting tasks
- * on down nodes), and the policy allows no replacement.
+ * Reports whether the restart policy has stopped this replica permanently. That is the case if the slot has no task
+ * that should run, and the policy allows no replacement. Tasks on down nodes are not counted.
  */
 export function isStopped(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const last = lastTaskIn(draft.view, slot);

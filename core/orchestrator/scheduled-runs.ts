@@ -1,11 +1,13 @@
 /**
  * Starts the runs of cron jobs (core/objects/job-schedule.ts). jobs.ts then creates the tasks.
  *
- * The next run is due at the first scheduled time after the previous run's last activity, which `jobStatus` and the
- * tasks record. A time that falls within a run is therefore skipped, and times missed without a leader are made up by a
- * single run. A run whose tasks cannot be scheduled still counts as in progress.
+ * The next run is due at the first scheduled time after the previous run's last activity. That activity is read from
+ * `jobStatus` and the tasks. As a result:
+ * - A scheduled time is skipped if a run is still in progress. A run counts as in progress even if its tasks cannot be
+ *   scheduled.
+ * - If several scheduled times were missed while there was no leader, the job runs only once.
  *
- * If the last run appears to be in the future, the clock has been set back, and its time is reset to now.
+ * If the last run appears to be in the future, the clock has been set back. The run's time is then reset to now.
  */
 import type { UnixMs } from "../ids.ts";
 import {
@@ -74,9 +76,9 @@ function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
 }
 
 /**
- * Reports whether the cron job's only eligible nodes are currently unreachable. Such nodes start the scheduled runs by
- * themselves, so the leader must not start any. The runs that the nodes report after reconnecting then count as the
- * job's latest run.
+ * Reports whether every node that is eligible for the cron job is unreachable. Unreachable nodes start the scheduled
+ * runs by themselves, so the leader must not start any. When the nodes reconnect, the runs that they report count as
+ * the job's latest run.
  */
 function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
@@ -90,7 +92,10 @@ function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   });
 }
 
-/** Reports whether the latest run has succeeded, failed or been lost with its node, or there has been no run yet. */
+/**
+ * Reports whether the cron job's latest run is over: it succeeded, failed, or was lost with its node. Also returns true
+ * if the job has never run.
+ */
 function isOver(view: ClusterView, service: Service): boolean {
   const run = lastRun(service, view.tasksByService(service.id));
   if (run.length === 0) return service.jobStatus?.iteration === 0;

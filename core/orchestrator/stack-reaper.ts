@@ -1,9 +1,11 @@
 /**
- * Removes a stack's leftover objects as soon as they are unused: networks that its latest revision lacks, secrets and
- * configs that no retained revision refers to, and all of these once the stack is removed. A deployment can therefore
- * be a single proposal that does not wait for old tasks.
- *
- * Only objects labelled with the stack's ID are removed, never those created by a user or by `docker stack deploy`.
+ * Removes a stack's leftover objects as soon as they are unused. A deployment can therefore be a single Raft proposal
+ * that does not wait for old tasks to stop. The leftover objects are:
+ * - networks that are not in the stack's latest revision
+ * - secrets and configs that no retained revision refers to
+ * - all of the stack's networks, secrets and configs, once the stack is removed
+ * Only objects labelled with the stack's ID are removed. Objects created by a user or by `docker stack deploy` are
+ * never removed.
  */
 import { STACK_ID_LABEL, type Stack } from "../objects/stack.ts";
 import type { Planner } from "../store/plan.ts";

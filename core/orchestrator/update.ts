@@ -69,7 +69,7 @@ type Progress = {
   dirty: Task[];
   /** The tasks with the current spec version that have run or exited. */
   attempts: Task[];
-  /** When the first of the `attempts` ran or exited, by the leader's clock. */
+  /** When the earliest task in `attempts` started running or exited, by the leader's clock. */
   attemptedAtMs?: UnixMs;
   isWaiting: boolean;
   /** True if any task in the slot, live or dead, has an outdated spec. */
@@ -96,8 +96,8 @@ export function planUpdate(
   const config = settingsOf(service);
   const progress = slots.map((slot) => {
     const item = classify(draft, service, slot, moves);
-    // stopDuplicates returns true if it stopped the slot's unschedulable new task. The slot then needs updating again,
-    // so classify it again.
+    // stopDuplicates returns true if it stopped a new task that could not be scheduled. The slot then still needs its
+    // update, so classify it again.
     const hasNoPlace = stopDuplicates(draft, item, config.order);
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isInterrupted(left);
@@ -123,8 +123,8 @@ export function planUpdate(
   if ((isActive || isBegun) && config.order === "start-first")
     fallBackToStopFirst(draft, service, progress);
   if (isActive && planDeadline(draft, service, progress, config)) return;
-  // A slot that is moving off a drained node counts towards the parallelism only while it has a replacement that is not
-  // running yet. stopDuplicates may have stopped that replacement above.
+  // A slot that is moving off a drained node counts towards the parallelism limit only until its replacement task is
+  // running. It does not count if it has no replacement, for example because stopDuplicates stopped it above.
   const isMoving = ({ slot, clean, isWaiting }: Progress) =>
     !isWaiting &&
     moves?.moving.has(slot.key) === true &&
@@ -140,8 +140,9 @@ export function planUpdate(
 }
 
 /**
- * Resets an update's start time to now if it lies in the future, after a clock change or a change of leader. Failures
- * before the start time are ignored, so a broken spec would otherwise be rolled out everywhere.
+ * Resets an update's start time to now if it lies in the future, which can happen after a clock change or a leader
+ * change. Task failures before the start time are ignored, so a future start time would let a broken spec roll out
+ * everywhere.
  */
 function withPastStart(draft: PlanDraft, service: Service): Service {
   const { updateStatus } = service;
@@ -153,9 +154,9 @@ function withPastStart(draft: PlanDraft, service: Service): Service {
 }
 
 /**
- * Reports whether the slot's update was interrupted: it has both an outdated task and a new task that has not run yet,
- * because another change (such as scaling) cleared `updateStatus`. The update must resume, or the slot could keep both
- * tasks forever.
+ * Reports whether the slot's rolling update was interrupted. This happens when another change, such as scaling, clears
+ * `updateStatus`. The slot is left with an outdated task and a new task that has not run yet. The update must resume,
+ * or the slot could keep both tasks forever.
  */
 function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
   const isRetry = (task: Task) => task.startAfterMs !== undefined || task.recentFailures;
@@ -168,10 +169,11 @@ function isInterrupted({ clean, dirty, attemptedAtMs }: Progress): boolean {
 export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 
 /**
- * Delays an update while the service waits for its dependencies (`shoal.depends-on`), and fails the update if the wait
- * can never end. A service's first start is delayed by the scheduler instead. Returns true if the caller must not
- * update any slot now. That includes the call in which the wait ends: the update then continues in the next call, with
- * its start time reset.
+ * Delays an update while the service waits for its dependencies (`shoal.depends-on`). Fails the update if the wait can
+ * never end. A service's first start is not handled here, because the scheduler delays it.
+ *
+ * Returns true if the caller must not update any slot now. The call that ends the wait also returns true. It resets the
+ * update's start time, and the update continues in the next call.
  */
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
@@ -196,9 +198,9 @@ function planWait(draft: PlanDraft, service: Service, config: Settings): boolean
 }
 
 /**
- * Falls back from start-first to stop-first when no node can run a slot's old and new task together, because the old
- * task holds the host port or the memory, or fills `--replicas-max-per-node`. It handles one slot at a time, because
- * stopping one task may make space for other slots too.
+ * Falls back from start-first to stop-first when no node can run a slot's old and new task together. That happens if
+ * the old task holds the host port, the memory or the last place under `--replicas-max-per-node`. Only one slot is
+ * handled at a time, because stopping one task may make space for other slots too.
  */
 function fallBackToStopFirst(
   draft: PlanDraft,
@@ -270,12 +272,12 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const wanted = activeTasksIn(draft, slot);
   const dirty = wanted.filter(isDirty);
   const others = wanted.filter((task) => !dirty.includes(task));
-  // A task that is moving off a drained node must not be stopped as a duplicate of its replacement, so leave it out of
-  // `clean`, unless it has no replacement yet.
+  // Leave a task out of `clean` while it is being moved off a drained node. Otherwise it would be stopped as a
+  // duplicate of its replacement. If it has no replacement yet, it stays in `clean`.
   const successors = others.filter((task) => !moves?.staying.has(task.id));
   const clean = successors.length > 0 ? successors : others;
   const current = slot.tasks.filter((task) => task.specVersion === service.specVersion);
-  // Collect the tasks with the new spec that have run or exited. A task that a manager stopped does not count while an
+  // Collect the tasks with the new spec that have run or exited. Leave out tasks that a manager stopped, as long as an
   // outdated task still serves the slot.
   const attempts = current.filter(
     (task) =>
@@ -291,8 +293,8 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const isWaiting =
     clean.length === 0 && attempts.length === 0 && (dirty.length > 0 || isRevivable);
   const hasOutdated = slot.tasks.some(isDirty);
-  // True if the slot no longer needs updating: before the new task ran, a down node returned with a running task whose
-  // older spec is equivalent to the current one.
+  // True if the slot no longer needs an update. This happens when a down node comes back before the new task has run,
+  // and its old task is still running with an equivalent spec.
   const isTakenBack =
     attempts.length === 0 &&
     clean.some((task) => !current.includes(task) && task.status.state === "running");
@@ -314,12 +316,15 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
 }
 
 /**
- * Stops the redundant tasks in a slot. Of the outdated tasks, only the one that is serving is kept. Otherwise, each of
- * several quick updates would leave a task running for as long as the newest spec cannot be scheduled.
+ * Stops the redundant tasks in a slot.
  *
- * With stop-first, a slot can have both an outdated and a new task after a down node has reconnected. The outdated task
- * then serves until the new task runs. If the new task has no node yet, the new task is stopped instead, because the
- * outdated task may be blocking it. The function returns true in that case.
+ * Among the tasks with an outdated spec, only the serving one is kept. Otherwise each of several quick updates would
+ * leave a task running until the newest spec can be scheduled.
+ *
+ * With stop-first, a slot can have both an outdated and a new task after a down node reconnects:
+ * - Normally the outdated task serves until the new task runs.
+ * - If the new task has no node yet, the outdated task may be blocking it. The new task is then stopped, and the
+ *   function returns true.
  */
 function stopDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);
@@ -342,7 +347,10 @@ function stopDuplicates(draft: PlanDraft, item: Progress, order: Settings["order
   return hasNoPlace;
 }
 
-/** Sorts tasks with the ones to keep first: those matching `isFirst`, then running, then prepared, then the oldest. */
+/**
+ * Sorts tasks so that the best ones to keep come first. Tasks that match `isFirst` rank highest, then running tasks,
+ * then prepared tasks. Ties go to the oldest.
+ */
 function inKeepOrder(tasks: readonly Task[], isFirst: (task: Task) => boolean = () => false) {
   const rank = (task: Task) => {
     const { state } = task.status;
@@ -392,7 +400,10 @@ function startSlot(
   createTask(draft, { service, slot: item.slot, ...(serving ? { replaces: serving } : {}) });
 }
 
-/** Records when new tasks started running, to determine later whether an exit fell within the monitor period. */
+/**
+ * Records the time at which each new task started running. If the task exits later, this time shows whether it failed
+ * within the update's monitor period.
+ */
 function recordRunning(draft: PlanDraft, service: Service, progress: readonly Progress[]): void {
   for (const item of progress) {
     if (!item.isPart) continue;
@@ -447,11 +458,15 @@ function planFailure(
 }
 
 /**
- * Fails an update whose tasks neither run nor exit, because they cannot be scheduled, their image does not arrive, or
- * they never become healthy. Returns true if it did.
+ * Fails an update that has made no progress within the progress deadline. Returns true if it failed the update. An
+ * update stalls when its tasks cannot be scheduled, cannot pull their image or never become healthy.
  *
- * Progress means that a slot was attempted, a task was created or changed state, or its node changed state. The
- * deadline does not fire while such a node's state is unknown.
+ * Each of these events counts as progress:
+ * - The update attempts a slot.
+ * - A task is created or changes state.
+ * - A task's node changes state.
+ *
+ * The deadline does not fire while a stalled task is on a node whose state is unknown.
  */
 function planDeadline(
   draft: PlanDraft,
@@ -509,8 +524,8 @@ function movedAtMs(view: ClusterView, task: Task): UnixMs {
 }
 
 /**
- * Reports whether the task is waiting on a node whose state is `unknown` or `disconnected`, which will soon resolve to
- * ready or down. A node with an engine outage does not count, because an outage can last indefinitely.
+ * Reports whether the task is waiting for a node in the state `unknown` or `disconnected`. Such a node soon becomes
+ * either ready or down. A node whose Docker Engine is down does not count, because that outage can last indefinitely.
  */
 function isNodeUnknown(view: ClusterView, task: Task): boolean {
   const isUnknown = (node: NodeObject) => node.status.state === "unknown" && !engineOutageOf(node);
@@ -548,7 +563,10 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
   }
 }
 
-/** Completes the update once every slot has been attempted and monitored. Returns true if it did. */
+/**
+ * Marks the update as completed once every slot has been attempted and its monitor period is over. Returns true if the
+ * update was completed.
+ */
 function planCompletion(
   draft: PlanDraft,
   service: Service,

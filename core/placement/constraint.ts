@@ -19,7 +19,7 @@ const VALUE_PATTERN = /^[a-z0-9:\-_\s.*()?+[\]\\^$|/]+$/i;
 
 /**
  * Parses a spec's constraints.
- * @throws {ClusterError} invalid-argument for the first invalid constraint.
+ * @throws {ClusterError} with code `invalid-argument` for the first invalid constraint.
  */
 export function parseConstraints(list: readonly string[]): Constraint[] {
   return list.map((text) => {
@@ -82,7 +82,8 @@ function lower(text: string): string {
 }
 
 /**
- * Returns the node's value for a constraint key. It is empty if the node has none, and undefined for an unknown key.
+ * Returns the node's value for a constraint key. Returns an empty string if the node has no value, and undefined if the
+ * key is unknown.
  */
 export function attributeOf(node: NodeObject, key: string, lowerKey: string): string | undefined {
   switch (lowerKey) {

@@ -167,8 +167,8 @@ function pluginsOf(task: Task, view: Pick<ClusterView, "network">): TaskRequirem
   const plugins: TaskRequirements["plugins"] = [];
   for (const { networkId } of task.networks ?? []) {
     const network = view.network(networkId);
-    // Only other drivers need a plugin: the agent implements overlay networks itself, and every engine has the
-    // predefined networks.
+    // Overlay and predefined networks need no plugin. The agent implements overlay networks itself, and every engine
+    // has the predefined networks.
     if (!network || network.predefined || network.spec.Driver === "overlay") continue;
     plugins.push({ type: "Network", name: network.spec.Driver });
   }

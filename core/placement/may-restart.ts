@@ -10,7 +10,7 @@ export function diedByItself(task: Task): boolean {
 }
 
 /**
- * Reports whether the restart policy allows a successor for a dead or lost task. `history` is all retained tasks of its
+ * Reports whether the restart policy allows replacing a dead or lost task. `history` lists all stored tasks of the same
  * slot.
  */
 export function mayRestart(
@@ -35,7 +35,10 @@ export function mayRestart(
   );
 }
 
-/** Reports whether the policy allows another attempt after an exit at `endedAtMs`, given the earlier exit times. */
+/**
+ * Reports whether the restart policy allows another restart after an exit at `endedAtMs`. `earlierMs` holds the times
+ * of earlier exits.
+ */
 export function hasAttemptLeft(
   policy: RestartPolicy | undefined,
   endedAtMs: UnixMs,
@@ -43,7 +46,7 @@ export function hasAttemptLeft(
 ): boolean {
   const attemptsMax = policy?.MaxAttempts ?? 0;
   const windowMs = (policy?.Window ?? 0) / NS_PER_MS;
-  // An earlier exit can have a later timestamp if the clock was set back.
+  // Use the absolute difference, because an earlier exit can have a later timestamp if the clock was set back.
   const isWithin = (ms: UnixMs) => Math.abs(endedAtMs - ms) <= windowMs;
   const counted = earlierMs.filter((ms) => windowMs === 0 || isWithin(ms));
   return attemptsMax === 0 || counted.length < attemptsMax;

@@ -8,7 +8,9 @@ import type { ClusterView } from "../store/view.ts";
 
 /** Failures older than this do not count against a node. Source: SwarmKit scheduler, monitorFailures. */
 export const FAILURE_WINDOW_MS = 5 * 60_000;
-/** After this many recent task failures of a service version on a node, the scheduler chooses that node last. */
+/**
+ * The scheduler prefers other nodes once this many tasks of the same service version have recently failed on a node.
+ */
 export const FAILURES_MAX = 5;
 
 /** Resource amounts, keyed by `nanoCpus`, `memoryBytes` or `generic/<Kind>`. */
@@ -35,15 +37,15 @@ export type NodeInfo = {
   countByService: Map<ServiceId, number>;
   count: number;
   /**
-   * The old tasks that keep running only until their replacements are ready to start, each with its service ID. They
-   * are not included in `count` or `countByService`.
+   * Maps old tasks that are being replaced to their service IDs. These tasks keep running only until their replacements
+   * are ready to start. They are not included in `count` or `countByService`.
    */
   replaced: Map<TaskId, ServiceId>;
   /** The number of recent task failures on the node, keyed by `<service id>/<spec version>` (see `failureKey`). */
   failures: Map<string, number>;
   /**
-   * The capacity reserved for stateful slots pinned to this node. It has already been deducted from `free` and added to
-   * `hostPorts`.
+   * The capacity reserved for stateful replicas that are pinned to this node. The reserved resources are already
+   * deducted from `free`, and the reserved ports are already in `hostPorts`.
    */
   slotReservations: Map<string, SlotReservation>;
 };
@@ -57,7 +59,10 @@ export function failureKey(serviceId: ServiceId, specVersion: RaftIndex): string
 /** The maximum length of a task's `recentFailures`. The newest are kept. */
 const FAILURES_KEPT_MAX = 32;
 
-/** Returns the recent failures to pass on to a task's successor: those that the task inherited, plus its own. */
+/**
+ * Returns the recent failures to record on a task's replacement: the task's own failure, plus those that it inherited
+ * from earlier tasks.
+ */
 export function failuresUpTo(
   task: Pick<Task, "id" | "nodeId" | "status" | "recentFailures">,
   nowMs: UnixMs,
@@ -123,7 +128,7 @@ function isHeld({ desiredState, status }: Task): boolean {
 
 /**
  * Deducts a task's resources and host ports from the node's free capacity, and adds the task to the node's task counts.
- * A task that is stopping or on a down node still uses resources, but is not counted.
+ * If the task is stopping or its node is down, its resources are deducted but the counts stay unchanged.
  */
 export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
   for (const [kind, amount] of reservationsOf(task.spec)) {
@@ -148,7 +153,10 @@ export function hostPortsOf(task: Pick<Task, "ports">): string[] {
     .map((port) => `${port.Protocol}/${port.PublishedPort}`);
 }
 
-/** Chooses the generic resources for a task that fits on the node: names if the node has them, otherwise amounts. */
+/**
+ * Chooses the generic resources to assign to a task on this node. The task must fit on the node. It gets named
+ * resources if the node has them, and otherwise just an amount.
+ */
 export function takeGenericResources(info: NodeInfo, task: Task): GenericResource[] {
   const taken: GenericResource[] = [];
   for (const [kind, amount] of reservationsOf(task.spec)) {

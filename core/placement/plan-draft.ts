@@ -17,8 +17,8 @@ const NEW_TASKS_MAX = 8_000;
 const NEW_TASKS_OF_SERVICE_MIN = 100;
 
 /**
- * The result of a planner (an orchestrator, the allocator or the scheduler) while it is being built: the store actions
- * to propose, together with the planner's input.
+ * A planner's input, together with the store actions that it has collected so far. The planners are the orchestrators,
+ * the allocator and the scheduler.
  */
 export type PlanDraft = PlanInput & {
   actions: StoreAction[];
@@ -71,8 +71,8 @@ export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
 }
 
 /**
- * Returns the end of a wait that began at `sinceMs`. If that start lies more than `waitMs` in the future, the clock has
- * been set back, and the wait ends now.
+ * Returns when a wait that began at `sinceMs` ends. If `sinceMs` is more than `waitMs` in the future, the clock must
+ * have been set back, so the wait ends now.
  */
 export function endOfWait(
   { nowMs }: Pick<PlanDraft, "nowMs">,
@@ -85,9 +85,10 @@ export function endOfWait(
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Adds a task update to the draft. The store drops the update if the task has changed in the meantime. An update that
- * only stops the task is applied regardless, because the same draft may create a replacement, and the two tasks must
- * not end up running together.
+ * Adds a task update to the draft. Normally the store drops the update if the task has changed in the meantime.
+ *
+ * An update that only stops the task is always applied. The reason is that the same draft may create a replacement, and
+ * the two tasks must not run together.
  */
 export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: string[]): void {
   const isEnd = set.desiredState === "shutdown" || set.desiredState === "remove";

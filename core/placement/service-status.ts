@@ -33,8 +33,8 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
 }
 
 /**
- * Counts the nodes on which a global service should run but has exhausted its restart attempts. Docker Swarm omits
- * them, and shows 1/1 for a service that has failed on two of three nodes.
+ * Counts the nodes on which a global service has exhausted its restart attempts. Docker Swarm leaves such nodes out of
+ * the desired count, so it shows 1/1 for a service that has failed on two of three nodes.
  */
 function countExhaustedNodes(service: Service, view: TaskView, tasks: readonly Task[]): number {
   return slotsOf(tasks).filter((slot) => {
@@ -48,9 +48,9 @@ function countExhaustedNodes(service: Service, view: TaskView, tasks: readonly T
 }
 
 /**
- * Returns the counts for a job's latest run. Completions are counted per slot, so a task and its replacement count
- * once. For a global job, DesiredTasks covers only the slots that have not completed (including those that failed
- * permanently), because the Docker CLI adds the completed ones itself.
+ * Returns the task counts for a job's latest run. Completions are counted per slot, so a task and its replacement count
+ * once. For a global job, DesiredTasks leaves out completed slots, because the Docker CLI adds them itself. It does
+ * include slots that have failed permanently.
  */
 function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): ServiceStatus {
   const run = lastRun(service, tasks);
@@ -87,8 +87,9 @@ export function permanentlyFailedTask(job: Service, view: TaskView): Task | unde
 }
 
 /**
- * Returns the last task of every slot in the job's latest run that is unfinished and will get no further task. Each
- * returned task has failed, was stopped, or is on a down node and may still complete.
+ * Returns the last task of each slot that the job has given up on: the slot is unfinished and will get no further task.
+ * Only the job's latest run counts. Each returned task has failed, was stopped, or is on a down node and may still
+ * complete.
  */
 export function lastAttempts(job: Service, view: TaskView): Task[] {
   const policy = job.spec.TaskTemplate.RestartPolicy;

@@ -88,7 +88,7 @@ export function slotsOf(tasks: readonly Task[]): Slot[] {
   );
 }
 
-/** Reports whether the task should run, now or after a delay. It stays true for a job's completed task. */
+/** Reports whether the task should run, now or after a delay. Also returns true for a job task that has completed. */
 export function shouldRun(task: Task): boolean {
   return task.desiredState !== "shutdown" && task.desiredState !== "remove";
 }
@@ -109,8 +109,8 @@ function runningState(task: { jobIteration?: number }): "running" | "complete" {
 }
 
 /**
- * Returns the slot's tasks that should run, oldest first. It omits tasks that the draft already stops and tasks on down
- * nodes.
+ * Returns the slot's tasks that should run, oldest first. Omits tasks on down nodes, and tasks that the pending changes
+ * in `draft` will stop.
  */
 export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
   return slot.tasks.filter(
@@ -120,9 +120,10 @@ export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
 }
 
 /**
- * Returns the slot's newest task, to which the restart policy is applied when the slot has nothing to run. If one task
- * is on a down node, a replacement created after the node went down counts as newer, regardless of timestamps.
- * Otherwise a replacement that has failed permanently would be recreated forever.
+ * Returns the slot's newest task. The restart policy is applied to this task when the slot has nothing to run.
+ *
+ * A replacement for a task on a down node counts as newer if it was created after the node went down, regardless of
+ * timestamps. Without this rule, a permanently failed replacement would be recreated forever.
  */
 export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
   const away = slot.tasks.findLast((task) => isDisconnected(view, task));
@@ -132,9 +133,9 @@ export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | un
 }
 
 /**
- * Reports whether a replacement must assume that this task's container is still running. A task on a down node does not
- * count, because it would block its replacement for the whole outage. The exception is a task on `homeId`, the node to
- * which its stateful slot is pinned.
+ * Reports whether this task's container may still be running, which can block its replacement. A task on a down node
+ * counts as stopped, so that the replacement need not wait for the whole outage. The exception is a stateful task on
+ * its pinned node (`homeId`).
  */
 export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boolean {
   if (isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned")) {
@@ -145,9 +146,11 @@ export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boo
 }
 
 /**
- * Adds a new task with the service's current spec to the draft. The task may run together with the tasks in
- * `options.beside` (start-first). While any other task of the slot may still be running, including `options.replaces`,
- * the new task waits with the desired state `ready`.
+ * Adds a new task with the service's current spec to the pending changes in `draft`.
+ *
+ * The new task waits with the desired state `ready` while any other task of the slot may still be running. This
+ * includes `options.replaces`. It does not wait for the tasks in `options.beside`, which may run at the same time
+ * (start-first).
  */
 export function createTask(
   draft: PlanDraft,
@@ -236,7 +239,7 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
       wakeAt(draft, startAfterMs);
       continue;
     }
-    // Keep waiting if the task that this one replaces has not been told to stop yet.
+    // Keep waiting while the old task (`task.replaces`) has not been told to stop.
     if (wanted.some(({ id }) => id === task.replaces)) continue;
     const leaving = [...slot.tasks, ...slot.leaving].filter(
       (other) => !wanted.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
@@ -244,13 +247,13 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const isBlocked = leaving.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;
-    // Keep waiting if a predecessor's Docker Engine is down, so that its container cannot be stopped, and the service
-    // must never run twice (`shoal.when-silent=stop:…`).
+    // Keep waiting if the service must never run twice (`shoal.when-silent=stop:…`) and an old task cannot be stopped
+    // because its Docker Engine is down.
     const isUnstoppable = ({ nodeId = "" }: Task) =>
       engineOutageOf(view.node(nodeId)) !== undefined;
     if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
-    // Measure the timeout from when the predecessor was told to stop. The new task may have been created much earlier,
-    // to pull its image.
+    // Measure the timeout from when the old task was told to stop. The new task's creation time may be much earlier,
+    // because it was created in advance to pull its image.
     const before = leaving.find(({ id }) => id === task.replaces);
     const toldAtMs = before && draft.stoppedIds.has(before.id) ? nowMs : before?.updatedAtMs;
     const sinceMs = Math.max(task.createdAtMs, toldAtMs ?? 0);

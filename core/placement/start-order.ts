@@ -1,12 +1,13 @@
 /**
  * Decides when a service with dependencies (label `shoal.depends-on`) may start.
  *
- * - A first start, and each run of a job, waits until every condition holds and no dependency is being updated.
- * - An update waits until the jobs among its dependencies have completed and no other dependency is being updated.
+ * - A service's first start waits until every dependency meets its condition and none is being updated. So does each
+ *   run of a job.
+ * - An update waits until all job dependencies have completed and no other dependency is being updated.
  * - Restarts and rollbacks never wait.
  *
- * The scheduler holds a first start, so the tasks exist and show what they are waiting for. The updater holds an
- * update, so the old tasks keep running. The wait ends once any task with the current spec has been scheduled.
+ * The scheduler delays a first start, so the tasks already exist and show what they are waiting for. The updater delays
+ * an update, so the old tasks keep running. The wait ends once any task with the current spec has been scheduled.
  */
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";

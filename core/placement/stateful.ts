@@ -63,16 +63,16 @@ export function desiredSlots(service: Service, tasks: readonly Task[]): Set<numb
 }
 
 /**
- * Returns when the service's slots that are pinned to this unavailable node may move to other nodes. The result is
- * `Infinity` if they never move automatically.
+ * Returns the time at which the service's stateful replicas may move off this unavailable node, to which they are
+ * pinned. Returns `Infinity` if they never move automatically.
  */
 function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
   // The time at which the node was marked down is not stored. `updatedAtMs` is a safe substitute, because it is never
   // earlier.
   let sinceMs = node.updatedAtMs;
   if (node.status.state !== "down") {
-    // The node is up but its Docker Engine is down. A container can keep running for hours without its engine, so
-    // measure the wait from the task's last change.
+    // The node is up but its Docker Engine is down. Measure the wait from the task's last change, because a container
+    // can keep running for hours without its engine.
     for (const task of view.tasksByNode(node.id)) {
       if (task.serviceId === service.id) sinceMs = Math.max(sinceMs, task.updatedAtMs);
     }
@@ -104,8 +104,8 @@ function isOutOfService(view: ClusterView, service: Service, node: NodeObject): 
 }
 
 /**
- * For a stateful service, sets the `stateful` field of each slot, and adds an update to the draft that stores newly
- * pinned nodes and addresses. `slots` must include all slots that have tasks.
+ * Pins the slots of a stateful service to their nodes. Sets each slot's `stateful` field, and adds an action to `draft`
+ * that stores newly pinned nodes and addresses. `slots` must include all slots that have tasks.
  */
 export function planPinnedNodes(draft: PlanDraft, service: Service, slots: readonly Slot[]): void {
   if (!isStateful(service.spec)) return;
@@ -129,9 +129,9 @@ export function planPinnedNodes(draft: PlanDraft, service: Service, slots: reado
 }
 
 /**
- * Removes stored slot data (`Service.slots`) that is no longer needed: everything if the service is no longer stateful,
- * and otherwise the addresses on networks that the service no longer uses. Call it after `planUpdate`, which may start
- * a rollback that still needs the data.
+ * Removes obsolete data from `Service.slots`. If the service is no longer stateful, all of the data is removed.
+ * Otherwise only the addresses on networks that the service no longer uses are removed. Call this after `planUpdate`,
+ * which may start a rollback that still needs the data.
  */
 export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   const planned = plannedService(draft, service);
@@ -168,8 +168,8 @@ function slotRecordOf(
   } else if (isGone(nodeId)) {
     nodeId = wanted.findLast(({ nodeId: id }) => id !== undefined && !isGone(id))?.nodeId ?? nodeId;
   }
-  // Once the slot has a stored record, take addresses only from tasks on its pinned node. Tasks on other nodes are
-  // being stopped, or were created before the service became stateful.
+  // If the slot already has a stored record, use only the addresses of tasks on the node that the slot is pinned to.
+  // Tasks on other nodes are being stopped, or were created before the service became stateful.
   const own = memory ? wanted.filter((task) => task.nodeId === nodeId) : tasks;
   const found = addressesIn(view, own);
   return makeSlotRecord(nodeId, { ...memory?.addresses, ...found });
@@ -186,8 +186,8 @@ function makeSlotRecord(
 }
 
 /**
- * Returns new records for the slots that have addresses on networks that the service no longer uses, with those
- * addresses removed.
+ * Removes each slot's addresses on networks that the service no longer uses. Returns new records for only the slots
+ * that changed.
  */
 function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
   const shorter: Record<number, SlotRecord> = {};
@@ -200,7 +200,7 @@ function withoutLeftNetworks(view: ClusterView, service: Service): Record<number
   return shorter;
 }
 
-/** Returns the networks that the service uses, that its tasks still use, or that a rollback would restore. */
+/** Returns the networks that the service or its tasks use, plus any networks that a rollback would restore. */
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   const found = new Set<NetworkId>();
   const specs = [service.spec];
@@ -232,8 +232,8 @@ function isOpen(view: ClusterView, nodeId: NodeId | undefined): boolean {
 }
 
 /**
- * Returns the node that last ran the slot, given its tasks in creation order. If they ran on several nodes before the
- * service became stateful, the running task's node wins, because it has the data.
+ * Returns the node that last ran the slot. `tasks` are the slot's tasks in creation order. They may have run on several
+ * nodes before the service became stateful. In that case the running task's node is chosen, because it has the data.
  */
 function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefined {
   return (servingOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined))?.nodeId;
@@ -241,7 +241,7 @@ function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefin
 
 function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const serving = tasks.filter((task) => shouldRun(task) && task.status.state === "running");
-  // Prefer a task on a reachable node. A slot can have two running tasks if one was on a down node and was replaced
+  // Prefer a task on a reachable node. A slot can have two running tasks: a task on a down node may have been replaced
   // before the service became stateful.
   return serving.find(({ nodeId }) => mayServe(view.node(nodeId ?? ""))) ?? serving[0];
 }

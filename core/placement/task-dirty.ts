@@ -5,12 +5,13 @@ import { supportsPlatform } from "./filters.ts";
 import type { ClusterView } from "../store/view.ts";
 
 /**
- * Reports whether an update must replace the task because it differs from its service's spec. Changes to the replica
- * count and to the service's own labels and update settings do not count. Neither does a placement change that the
- * task's node still satisfies, nor a change of registry credentials once the image has been pulled.
- *
- * Source: SwarmKit manager/orchestrator/task.go, IsTaskDirty. Unlike in SwarmKit, changing only the endpoint mode
- * replaces no tasks, because the mesh serves names and VIPs.
+ * Reports whether the task differs from its service's spec, so that an update must replace it. These changes do not
+ * replace a task:
+ * - a change to the replica count, the service's own labels or its update settings
+ * - a placement change that the task's node still satisfies
+ * - new registry credentials, once the image has been pulled
+ * - a change to the endpoint mode alone (unlike in SwarmKit), because DNS names and VIPs are served outside the task
+ * Source: SwarmKit manager/orchestrator/task.go, IsTaskDirty.
  */
 export function isTaskDirty(view: ClusterView, service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
@@ -76,7 +77,10 @@ function hasPorts(found: NonNullable<Task["ports"]>, wanted: readonly PortConfig
 /** The fields in which a zero value differs from an absent one. */
 const MEANINGFUL_ZEROS = new Set(["Delay", "Init"]);
 
-/** The fields that are string maps. An entry with an empty value still counts, as in `--label a`. */
+/**
+ * The fields that hold string maps. In these maps, an entry with an empty value (as from `--label a`) is different from
+ * a missing entry.
+ */
 export const MAP_FIELDS: ReadonlySet<string> = new Set([
   "Labels",
   "Options",
@@ -88,7 +92,7 @@ export const MAP_FIELDS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Compares specs, ignoring key order. Zero values, empty lists and empty objects equal absent fields, because Go
+ * Compares specs, ignoring key order. Zero values, empty lists and empty objects are treated as absent, because Go
  * clients send them for unset fields.
  */
 export function isSameSpec(a: unknown, b: unknown): boolean {

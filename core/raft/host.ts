@@ -41,7 +41,10 @@ import {
  */
 export const SNAPSHOT_ENTRIES = 10_000;
 export const SNAPSHOT_LOG_BYTES = 64 * 1024 * 1024;
-/** The number of entries kept before a snapshot, so that a slightly lagging member can catch up from the log. */
+/**
+ * Log compaction keeps this many entries from before the snapshot, so that a slightly lagging member can catch up from
+ * the log.
+ */
 export const TAIL_ENTRIES = 500;
 export const SNAPSHOT_CHUNK_BYTES = 512 * 1024;
 /** While a snapshot is being sent to a member, the compaction thresholds are multiplied by this factor. */
@@ -334,8 +337,8 @@ function maybeRequestSnapshot(host: Host): void {
   const growth = isSnapshotInUse(raft) ? GROWTH_WHILE_STREAMING : 1;
   const appliedEntries = log.appliedIndex - (raft.snapshot?.index ?? 0);
   const isLong = appliedEntries >= options.snapshotEntries * growth;
-  // A log that is large in bytes triggers a snapshot only if compaction would remove entries. Unapplied entries and the
-  // last `tailEntries` applied entries are always kept.
+  // Take a snapshot because of the log's size in bytes only if compaction would remove entries. Compaction always keeps
+  // unapplied entries and the last `tailEntries` applied entries.
   const isBig =
     log.sizeBytes >= options.snapshotLogBytes * growth && appliedEntries > options.tailEntries;
   if (!isLong && !isBig) return;
@@ -347,7 +350,7 @@ function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
   assert(host.isSnapshotWanted, `Received snapshot ${index} without requesting it`);
   step(host.raft, { type: "applied", index });
   if (index <= (host.raft.snapshot?.index ?? 0)) {
-    host.isSnapshotWanted = false; // Discard it: the leader has sent a newer snapshot.
+    host.isSnapshotWanted = false; // Discard this snapshot, because the leader has sent a newer one.
     return;
   }
   const pieceCount = Math.max(1, Math.ceil(data.byteLength / host.options.snapshotPieceBytes));

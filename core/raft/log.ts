@@ -1,8 +1,9 @@
 /**
- * A member's in-memory copy of the Raft log. Compaction bounds it to 10,000 entries or 64 MiB, plus a tail. The host
- * maintains the on-disk copy from Ready batches.
+ * A member's in-memory copy of the Raft log. Compaction limits it to 10,000 entries or 64 MiB, plus a tail of recent
+ * entries. The Raft host (host.ts) writes the on-disk copy from the batches of output that Raft produces (`Ready`).
  *
- * The indexes are ordered base ≤ applied ≤ handed ≤ commit ≤ last. Entries up to base have been compacted away.
+ * The indexes are ordered base ≤ applied ≤ handed ≤ commit ≤ last. Entries up to base have been compacted away. Entries
+ * up to handed have been passed to the state machine.
  *
  * Invariants:
  * - L1: Entries are consecutive from base.index + 1.
@@ -81,7 +82,7 @@ export function lastTerm(log: RaftLog): number {
 }
 
 /**
- * Returns the term of the entry at `index`, which may also be the last compacted entry (`log.base`). Returns undefined
+ * Returns the term of the entry at `index`. It also works for the last compacted entry (`log.base`). Returns undefined
  * if the index is before that entry or beyond the end of the log.
  */
 export function termAt(log: RaftLog, index: RaftIndex): number | undefined {
@@ -182,9 +183,9 @@ export function tryAppend(
 }
 
 /**
- * Finds the last entry at or before `index` whose term is at most `term`, which is the latest point at which two logs
- * can match. This lets the leader skip a whole term per round trip while it searches for that point. Source: Raft paper
- * §5.3 (end), etcd's log probing.
+ * Finds the last entry at or before `index` whose term is at most `term`. Two logs cannot match beyond that entry. When
+ * the leader searches for where a follower's log matches its own, this lets it skip a whole term per round trip.
+ * Source: Raft paper §5.3 (end), etcd's log probing.
  */
 export function findMatchCandidate(
   log: RaftLog,

@@ -29,9 +29,9 @@ export type HardState = {
   votedFor: NodeId | undefined;
   commitIndex: RaftIndex;
   /**
-   * The index of the entry that added this node, or undefined until a leader has sent it. The node neither votes nor
-   * campaigns until its log reaches this index, because in an earlier membership it may have acknowledged entries that
-   * its current log still lacks.
+   * The index of the entry that added this node to the Raft group. It is undefined until a leader has sent it. The node
+   * neither votes nor campaigns until its log reaches this index. The reason is that the node may have been a member
+   * before, and acknowledged entries that its new log still lacks.
    */
   joinedIndex: RaftIndex | undefined;
 };
@@ -42,11 +42,12 @@ export type LogBase = { index: RaftIndex; term: number; configuration: Configura
 export type SnapshotMeta = LogBase & { pieceCount: number; sizeBytes: number };
 
 /**
- * A message between members. The transport supplies the sender's ID. Every message carries the sender's term, except a
- * pre-vote, which carries the term that the sender would campaign for.
+ * A message between Raft members. The transport supplies the sender's ID. Each message carries the sender's current
+ * term. A pre-vote instead carries the term that the sender would campaign for.
  *
- * `epoch` is the follower's addedAtIndex. The follower echoes it, so that the leader can ignore delayed responses from
- * an earlier membership, whose log has since been deleted.
+ * `epoch` is the index of the log entry that added the follower (`addedAtIndex`). The follower echoes it in responses.
+ * If the follower was removed and added again, the leader can then ignore delayed responses that refer to its old,
+ * deleted log.
  */
 export type Message =
   /** Asks whether the receiver would vote in `term`, without changing its state. Source: thesis §9.6. */

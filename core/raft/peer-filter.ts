@@ -28,8 +28,8 @@ export const NO_KNOWN_MANAGERS: NamedManagers = { nodeIds: [], asOf: 0 };
 
 /**
  * Reports whether this node's log contains the entry that added it to the cluster (invariant I8 in raft.ts). Until
- * then, the node is replaying old configurations, which may list it as a voter from an earlier membership, and it must
- * not act on them.
+ * then, the node must not act on the configurations in its log. They are old, and may list the node as a voter from an
+ * earlier membership.
  */
 export function hasJoined(raft: Raft): boolean {
   return raft.joinedIndex !== undefined && lastIndex(raft.log) >= raft.joinedIndex;

@@ -24,20 +24,23 @@ export type SnapshotProgress = {
   ackedPieces: number;
   /** The next chunk to send. */
   nextPiece: number;
-  /** The tick at which the transfer last made progress. If it stalls, the window is sent again. */
+  /**
+   * The tick at which the snapshot transfer last made progress. If the transfer stalls, the unacknowledged chunks are
+   * sent again.
+   */
   progressTick: number;
 };
 
 export type Progress = {
   /**
-   * The index of the log entry that added this member (`addedAtIndex`). It distinguishes this membership from earlier
-   * memberships of the same node.
+   * The index of the log entry that added this member (`addedAtIndex`). It changes if the node is removed and added
+   * again, which tells the two memberships apart.
    */
   readonly epoch: number;
   state: "probe" | "replicate" | "snapshot";
   matchIndex: RaftIndex;
   nextIndex: RaftIndex;
-  /** True if, in the `probe` state, an append has been sent and its response is outstanding. */
+  /** In the `probe` state: true while an append has been sent and its response has not arrived. */
   isProbing: boolean;
   inflights: { lastIndex: RaftIndex; sizeBytes: number; sentTick: number }[];
   inflightBytes: number;
@@ -162,8 +165,9 @@ export function advanceMatch(progress: Progress, index: RaftIndex): boolean {
 }
 
 /**
- * Moves `nextIndex` back after the member rejected an append that followed `rejectedIndex`. `hintIndex` is the last
- * entry that may match. Returns false if the rejection is stale (delayed or duplicated).
+ * Moves `nextIndex` back after a member rejected an append. `rejectedIndex` is the index just before the rejected
+ * entries, and `hintIndex` is the last entry that may match. Returns false if the rejection is stale (delayed or
+ * duplicated).
  */
 export function retreat(
   progress: Progress,

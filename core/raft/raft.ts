@@ -90,10 +90,7 @@ export const APPEND_BYTES_MAX = 1024 * 1024;
 /** Limits on the size of one batch passed to the state machine, and on the number of entries it has yet to apply. */
 export const APPLY_BATCH_BYTES_MAX = 4 * 1024 * 1024;
 export const APPLY_PENDING_MAX = 8192;
-/**
- * After an election without a winner, the next attempt starts no sooner than the election timeout divided by this
- * number.
- */
+/** Divides the election timeout to give the minimum delay before retrying an election that had no winner. */
 const RETRY_SHARE = 5;
 
 export type RaftOptions = {
@@ -127,8 +124,9 @@ export type RaftInput =
   | { type: "tick"; isLate?: boolean }
   | { type: "message"; from: NodeId; message: Message }
   /**
-   * Proposes a log entry. Without `requestId`, the outcome is not reported. With `term`, the proposal is accepted only
-   * in that term, so that a delayed proposal is not appended after its sender has retried it with another leader.
+   * Proposes a log entry. The outcome is reported only if `requestId` is set. If `term` is set, the proposal is
+   * accepted only in that term. This keeps a delayed proposal from being appended after its sender has retried with
+   * another leader.
    */
   | { type: "proposal"; requestId?: number; data: Uint8Array; term?: number | undefined }
   | { type: "conf-change"; requestId: number; change: MembershipChange }
@@ -177,7 +175,7 @@ export type PersistBatch = {
   isLogCleared: boolean;
   /** The log's new compaction point. Stored entries up to its index are deleted. */
   base?: LogBase;
-  /** These entries replace all stored entries from the first one's index onwards. */
+  /** The entries to write. They replace every stored entry whose index is at least `entries[0].index`. */
   entries: Entry[];
 };
 
@@ -231,7 +229,7 @@ export type Raft = {
   configurationIndex: RaftIndex;
   voters: NodeId[];
   /**
-   * The list of managers that this node's agent received from the leader's dispatcher. Their messages are accepted even
+   * The cluster's managers, as last announced by the leader outside the Raft log. Raft accepts messages from them even
    * if the local log does not list them yet (peer-filter.ts).
    */
   named: NamedManagers;
@@ -257,13 +255,16 @@ export type Raft = {
 
   waiters: Waiter[];
   /**
-   * The tick at which pending proposals (`waiters`) fail, if this node has lost its leadership and still does not know
-   * their outcome.
+   * The deadline, in ticks, for pending proposals (`waiters`) after this node loses its leadership. A proposal fails if
+   * its outcome is still unknown by then.
    */
   waitersUntilTick: number;
   reads: ReadState;
   incoming: IncomingSnapshot | undefined;
-  /** The index of the entry that removed this node, as reported by the leader or committed by this node as leader. */
+  /**
+   * The index of the log entry that removed this node from the cluster. Either the leader reported it, or this node
+   * committed the entry while it was the leader.
+   */
   removedAtIndex: RaftIndex;
   isRemovalReported: boolean;
 
@@ -454,9 +455,9 @@ function drawElectionTimeout(raft: Raft): void {
 }
 
 /**
- * Chooses a short random timeout for retrying an election. Votes arrive within a round trip or not at all, so after a
- * split vote or a premature campaign there is no point in waiting long. Each retry starts with a pre-vote, so it cannot
- * disrupt a working leader.
+ * Chooses a short random timeout for retrying an election, after a split vote or a premature campaign. A long wait
+ * would be pointless, because votes arrive within a round trip or not at all. A retry cannot disrupt a working leader,
+ * because it starts with a pre-vote.
  */
 function drawRetryTimeout(raft: Raft): void {
   const { electionTicks, random } = raft.options;
@@ -465,9 +466,10 @@ function drawRetryTimeout(raft: Raft): void {
 }
 
 /**
- * Shortens the election timeout after the connection to the leader broke, which happens immediately when its process
- * dies. The remaining wait allows for a heartbeat over another connection. Members that still receive heartbeats keep
- * rejecting pre-votes, so a single broken connection does not change the leader.
+ * Shortens the election timeout when the connection to the leader breaks, because that usually means its process has
+ * died. The timeout stays long enough for a heartbeat to arrive over another connection.
+ *
+ * A single broken connection cannot change the leader, because members that still receive heartbeats reject pre-votes.
  */
 function suspectLeader(raft: Raft): void {
   if (raft.isLeaderSuspect) return;
@@ -482,8 +484,8 @@ function suspectLeader(raft: Raft): void {
 // ---- roles --------------------------------------------------------------------------------------
 
 /**
- * Reports whether this node may start an election. A voter may. So may a node whose removal is not yet known to be
- * committed, because committing that entry may require this node to lead (Raft thesis §4.2.2).
+ * Reports whether this node may start an election. Voters may. A removed node also may, until it knows that its removal
+ * is committed. The reason is that committing the removal may require this node to be the leader (Raft thesis §4.2.2).
  */
 function canCampaign(raft: Raft): boolean {
   if (!hasJoined(raft)) return false;
@@ -612,12 +614,13 @@ function useConfiguration(raft: Raft): void {
 }
 
 /**
- * Keeps replicating to a removed member for a while, without counting it towards quorum, so that it learns of its
- * removal.
+ * Keeps replicating to a removed member for a while, so that it learns of its removal. The member no longer counts
+ * towards quorum.
  *
- * Messages normally carry the index of the entry that added the receiver (`epoch`). A removed member is sent
- * LEAVING_EPOCH instead, because it may already have deleted its log. With the real index it would consider itself a
- * member again while replaying the log, and act on old configurations, such as one in which it is the only voter.
+ * The `epoch` field of a message normally holds the index of the entry that added the receiver. For a removed member it
+ * holds LEAVING_EPOCH, because that member may already have deleted its log. Given the real index, it would consider
+ * itself a member again while replaying the log. It could then act on an old configuration, such as one in which it is
+ * the only voter.
  */
 function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
@@ -631,8 +634,9 @@ function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
 }
 const LEAVING_ELECTIONS = 10;
 /**
- * The value sent to a removed member in place of the index of the entry that added it. No log ever reaches this index,
- * so a member that has deleted its log never considers itself joined again (`hasJoined`).
+ * The `epoch` in messages to a removed member. The epoch is normally the index of the log entry that added the member.
+ * No log ever reaches this value, so a removed member that has deleted its log cannot conclude that it has joined again
+ * (`hasJoined`).
  */
 const LEAVING_EPOCH = Number.MAX_SAFE_INTEGER;
 
@@ -799,13 +803,16 @@ function stepVoteResponse(
 ): void {
   const isPreVote = message.type === "pre-vote-response";
   if (raft.role !== (isPreVote ? "pre-candidate" : "candidate")) return;
-  // A grant for a term other than the requested one is stale.
+  // Ignore a granted pre-vote if it is not for the term that this node requested, because it is stale.
   if (isPreVote && message.isGranted && message.term !== raft.term + 1) return;
   if (!raft.votes.has(from)) raft.votes.set(from, message.isGranted);
   countVotes(raft);
 }
 
-/** Records a message from the leader of the current term. Returns false if this node itself leads this term. */
+/**
+ * Records that a message arrived from the leader of the current term. Returns false if this node is itself the leader
+ * of that term.
+ */
 function recordLeaderContact(raft: Raft, from: NodeId, epoch: number): boolean {
   if (raft.role === "leader") {
     raft.droppedCount++;
@@ -817,8 +824,8 @@ function recordLeaderContact(raft: Raft, from: NodeId, epoch: number): boolean {
     drawElectionTimeout(raft);
   }
   raft.electionElapsed = 0;
-  // `epoch` is the index of the entry that added this node. Until the log contains that entry, take the index from the
-  // current leader, because an earlier leader's entry may have been lost.
+  // `epoch` is the index of the log entry that added this node. Keep taking it from the current leader until this
+  // node's log contains that entry. An index from an earlier leader may refer to an entry that was lost.
   if (!hasJoined(raft)) raft.joinedIndex = epoch;
   return true;
 }
@@ -984,8 +991,8 @@ function stepAppendResponse(raft: Raft, from: NodeId, progress: Progress, index:
     if (progress.matchIndex < wanted && progress.matchIndex < log.base.index) return;
     becomeReplicate(progress);
   } else if (progress.state === "probe") {
-    // The follower's log matches, so start pipelining appends, even if the response only confirms the match index that
-    // was already known.
+    // The follower's log matches the leader's, so start pipelining appends. Do so even if the response did not advance
+    // the follower's match index.
     if (isNews || index === progress.matchIndex) becomeReplicate(progress);
   } else {
     freeInflights(progress, index);
@@ -1069,7 +1076,7 @@ function commitTo(raft: Raft, index: RaftIndex): void {
     raft.uncommittedBytes = Math.max(0, raft.uncommittedBytes);
   }
   const { configurationIndex } = raft;
-  // Committing a membership change must be reported as a change of the Raft status.
+  // If this commit includes a membership change, report that the Raft status has changed.
   if (log.commitIndex < configurationIndex && index >= configurationIndex) {
     raft.isStatusChanged = true;
   }
@@ -1114,12 +1121,12 @@ function replicate(raft: Raft): void {
   raft.isCommitNoticeDue = false;
 }
 
-/** Reports whether the member has stored committed entries without having been told that they are committed. */
+/** Reports whether the member has stored entries that it does not yet know are committed. */
 function lacksCommit(progress: Progress, commitIndex: RaftIndex): boolean {
   return progress.commitSent < Math.min(progress.matchIndex, commitIndex);
 }
 
-/** Reports whether any member has yet to be told that its entries up to `index` are committed. */
+/** Reports whether the leader still has to tell any member that the entries up to `index` are committed. */
 export function needsCommitNotice(raft: Raft, index: RaftIndex): boolean {
   if (raft.role !== "leader") return false;
   for (const progress of raft.progress.values()) if (lacksCommit(progress, index)) return true;
@@ -1287,8 +1294,8 @@ function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: n
     return;
   }
   const { log } = raft;
-  // Allow a membership change only once the previous change and an entry of this leader's term are committed. Source:
-  // Raft thesis §4.1 and its correction ("bug in single-server membership changes", 2015).
+  // Allow a membership change only when two entries are committed: the previous membership change, and an entry from
+  // this leader's term. Source: Raft thesis §4.1 and its correction ("bug in single-server membership changes", 2015).
   if (log.commitIndex < raft.noopIndex || log.commitIndex < raft.configurationIndex) {
     refuse(raft, requestId, {
       code: "busy",
@@ -1344,13 +1351,16 @@ function flushReads(raft: Raft): void {
     }
     return;
   }
-  if (log.commitIndex < raft.noopIndex) return; // First commit an entry in this term.
+  if (log.commitIndex < raft.noopIndex) return; // A leader cannot serve reads until it has committed an entry in its own term.
   if (!openRound(reads, log.commitIndex)) return;
   for (const progress of raft.progress.values()) progress.isHeartbeatDue = true;
   confirmReads(raft);
 }
 
-/** Completes the pending reads for which a majority has acknowledged a heartbeat that was sent after the read began. */
+/**
+ * Completes the pending reads that are confirmed. A read is confirmed when a majority acknowledges a heartbeat that was
+ * sent after the read began.
+ */
 function confirmReads(raft: Raft): void {
   if (raft.reads.rounds.length === 0) return;
   const confirmedId = quorumValue(raft.voters, (voter) =>

@@ -25,8 +25,8 @@ export type ForwardedReads = { readId: number; reads: LocalRead[]; sentTick: num
 
 export type ReadState = {
   /**
-   * Reads that are waiting to be processed: a leader has not yet sent a heartbeat for them, or a follower has not yet
-   * forwarded them.
+   * Reads that have not been started yet. A leader starts them by sending a heartbeat, and a follower by forwarding
+   * them to the leader.
    */
   queue: Read[];
   /**
@@ -68,8 +68,8 @@ export function openRound(state: ReadState, commitIndex: RaftIndex): ReadRound |
 }
 
 /**
- * Removes and returns the batches of reads with IDs up to `confirmedId`, for which a majority has confirmed this node's
- * leadership.
+ * Removes and returns the batches of reads with IDs up to `confirmedId`. A majority has confirmed this node's
+ * leadership for these batches.
  */
 export function takeConfirmedRounds(state: ReadState, confirmedId: number): ReadRound[] {
   let confirmedCount = 0;
@@ -128,7 +128,7 @@ export function restartReads(state: ReadState): void {
   state.count = state.queue.length;
 }
 
-/** Removes the reads that began before `beforeTick`, and returns the local ones among them. */
+/** Removes the reads that began before `beforeTick`. Returns those of them that were requested on this node. */
 export function expireReads(state: ReadState, beforeTick: number): LocalRead[] {
   if (state.count === 0) return [];
   const expired: LocalRead[] = [];

@@ -15,12 +15,13 @@ const BYTES = 16;
 
 export type DurabilityMarker = {
   /**
-   * The number of committed write batches that the file held when it was opened, or undefined if the file was new or
+   * The number of committed write batches, as recorded in the file when it was opened. Undefined if the file was new or
    * unreadable.
    */
   readonly batchCount: number | undefined;
   /**
-   * Writes the number of committed batches to the file. Call it only after that many batches are on disk in raft.db.
+   * Writes the number of committed batches to the marker file. Call this only after those batches are on disk in
+   * raft.db.
    */
   record(batchCount: number): void;
   close(): void;
@@ -44,7 +45,8 @@ export function openDurabilityMarker(path: string): DurabilityMarker {
       try {
         writeSync(file, bytes, 0, BYTES, 0);
       } catch (error) {
-        // A new marker file cannot grow on a full disk. The batch is durable without it.
+        // Ignore a full disk, which can prevent the first write to a new marker file. The batch is durable without the
+        // marker.
         if (!isOutOfSpace(error)) throw error;
       }
     },

@@ -164,8 +164,8 @@ export type OpenOptions = {
    */
   begin?: (stored: StoredRaft, isEmpty: boolean) => PersistBatch | undefined;
   /**
-   * Opens the readable part of the log even if acknowledged data is lost. Use it only for a sole manager: with peers,
-   * forgetting votes and acknowledgements would break Raft's safety.
+   * Opens the readable part of the log even if acknowledged data is lost. Use this only if the cluster has a single
+   * manager. With several managers, losing votes or acknowledged entries would break Raft's safety.
    */
   acceptLoss?: boolean;
   room?: DiskFullOptions;
@@ -177,9 +177,9 @@ export type OpenOptions = {
 
 /**
  * Opens raft.db in `dir`, creating the directory and the file if necessary.
- *
- * @throws {ClusterError} failed-precondition if the file belongs to another node, has a newer format or is already
- * open; internal if it is corrupt (`details.isDamaged`).
+ * @throws {ClusterError} with code `failed-precondition` if the file belongs to another node, has a newer format or is
+ * already open.
+ * @throws {ClusterError} with code `internal` and `details.isDamaged` if the file is corrupt.
  */
 export function openSqliteLog(options: OpenOptions): SqliteLog {
   const { dir } = options;
@@ -198,8 +198,8 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
     const { db, hasTornTail } = openFile(dir, loss);
     const witness = openDurabilityMarker(join(dir, DURABILITY_MARKER_NAME));
     try {
-      // A crash left a partial transaction at the end of the WAL. Truncate the WAL, so that its leftover frames cannot
-      // end up behind newer ones and look like corruption.
+      // A crash left a partial transaction at the end of the WAL. Truncate the WAL, because leftover frames that follow
+      // newly written frames would look like corruption.
       if (hasTornTail) db.run("PRAGMA wal_checkpoint(TRUNCATE)");
       const log = serve(db, witness, options, loss);
       rmSync(join(dir, MARK_NAME), { force: true });
@@ -216,7 +216,10 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
   }
 }
 
-/** Collects missing or corrupt data found while opening. `found` throws unless `acceptLoss` is set. */
+/**
+ * Records any missing or corrupt data that is detected while the log is opened. `found` throws unless the `acceptLoss`
+ * option is set.
+ */
 type Loss = { text: string | undefined; found(what: string): void };
 
 function readMark(dir: string): string | undefined {
@@ -284,7 +287,7 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
   }
 }
 
-/** Syncs the directory and its parent, without which a new file could vanish in a power failure. */
+/** Syncs the directory and its parent, so that a new file survives a power failure. */
 function syncDirectory(dir: string): void {
   for (const path of [dir, join(dir, "..")]) {
     const fd = openSync(path, "r");
@@ -336,8 +339,8 @@ function serve(
     throw new ClusterError(
       "failed-precondition",
       `Cannot open "${path}": it is encrypted with key ${row.sealedBy}, but this manager has ${sealer ? `key ${sealer.keyId}` : "no key"}; restore pki/storage-key, or force this node to leave the cluster and join again`,
-      // Flag a wrong key as corruption, so that the agent rebuilds this manager from its peers. A sole manager has no
-      // peers and keeps the file.
+      // Report a wrong key as corruption, so that the agent rebuilds this manager's log from the other managers. If
+      // there are no other managers, the file is kept.
       { details: { isDamaged: true } },
     );
   }
@@ -375,7 +378,7 @@ function serve(
   statements.deleteOtherPieces.run(stored.snapshot?.index ?? 0);
 
   /**
-   * Runs an operation on raft.db. If the operation finds corruption, this records it in the `damaged` file, so that the
+   * Runs an operation on raft.db. If the operation finds corruption, a `damaged` marker file is written, so that the
    * next start fails too.
    */
   const guard = <T>(work: () => T): T => {
@@ -426,10 +429,7 @@ function writeMark(dir: string, what: string): void {
   }
 }
 
-/**
- * The parts of raft.db's state that are remembered between write batches, because each batch rewrites the whole state
- * row.
- */
+/** Values from raft.db's state row. They are kept in memory because every write batch rewrites the whole row. */
 type Kept = {
   base: LogBase;
   snapshot: SnapshotMeta | undefined;
@@ -500,8 +500,8 @@ function insertPiece(
 }
 
 /**
- * Returns the cipher needed to read an encrypted record. It must exist, because opening the log has already checked
- * that the storage key is present.
+ * Returns the cipher for reading an encrypted record. The cipher always exists, because the storage key was checked
+ * when the log was opened.
  */
 function sealerOf(sealer: RowSealer | undefined): RowSealer {
   assert(sealer !== undefined, "Found encrypted data, but no storage key");
@@ -661,7 +661,7 @@ function readStored(
   };
 }
 
-/** Verifies the snapshot's chunks on opening. Finding corruption later, when the snapshot is needed, is too late. */
+/** Verifies the snapshot's chunks when the log is opened, so that corruption is found before the snapshot is needed. */
 function checkPieces(
   db: Database,
   { index, pieceCount }: { index: RaftIndex; pieceCount: number },
@@ -677,8 +677,8 @@ function checkPieces(
   for (let piece = 0; piece < pieceCount; piece++) {
     const [row] = selectOnce<{ data: Uint8Array; checksum: number }>(db, sql, index, piece);
     if (row && crc32(row.data) === row.checksum) continue;
-    // Report this as a tolerable loss instead of throwing: the snapshot is needed only if state.db or another manager
-    // is behind it.
+    // Report the corruption instead of throwing. It may be tolerable, because the snapshot is needed only if state.db
+    // or another manager has not caught up to its index.
     loss.found(`piece ${piece} of snapshot ${index} does not match its checksum`);
   }
 }
@@ -730,8 +730,8 @@ export function bootstrapBatch(nodeId: NodeId, addr: string): PersistBatch {
 }
 
 /**
- * Returns a batch that replaces a sole manager's truncated log with a snapshot of the state applied up to `index`. The
- * last known configuration stays in effect.
+ * Returns the write batch that recovers a cluster's only manager after its log lost entries. The batch replaces the log
+ * with a snapshot of the state at `index`. The last known Raft configuration stays in effect.
  */
 export function adoptedBatch(
   stored: StoredRaft,

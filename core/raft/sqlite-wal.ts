@@ -18,11 +18,14 @@ const MAGIC = 0x377f0682;
 const PAGE_BYTES_MAX = 65_536;
 
 export type WalFindings = {
-  /** The number of readable transactions with the current salts. */
+  /** The number of readable transactions whose frames have the same salt values as the WAL header. */
   commitCount: number;
-  /** Describes the evidence that synced frames are corrupt, if there is any. */
+  /** If frames that were synced to disk appear to be corrupt, this describes the evidence. */
   corruption?: string;
-  /** Frames with the current salts follow the last readable frame, which indicates an interrupted transaction. */
+  /**
+   * True if the WAL ends with an interrupted transaction: the last readable frame is followed by more frames with the
+   * current salts.
+   */
   hasTornTail: boolean;
 };
 

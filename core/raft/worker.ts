@@ -1,12 +1,12 @@
 /**
- * The consensus thread. It runs the loop of host.ts with raft.db, a real tick timer, and message ports to the main
- * thread and the state worker. The messages are defined in core/threads/protocol.ts.
+ * The Raft thread. It runs the loop from host.ts, using raft.db for storage and a real timer for ticks. It exchanges
+ * messages (core/threads/protocol.ts) with the main thread and the state worker.
  *
- * After `init` it waits for the state worker's `opened`, opens raft.db, responds with `ready`, and runs until `stop`.
- * Inputs that arrive together are processed in one turn and share one fsync.
+ * On `init`, it waits for the state worker's `opened` message, opens raft.db and responds with `ready`. It then runs
+ * until `stop`. Inputs that arrive together are processed in one iteration and share one fsync.
  *
- * Time is measured only in ticks. A late tick means that this thread was stalled and that messages may be waiting
- * unread, so it is flagged and triggers neither an election nor a step-down.
+ * Time is measured only in ticks. A late tick means that this thread was stalled, so unread messages may be waiting.
+ * Such a tick is flagged, and never starts an election or makes a leader step down.
  */
 import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
@@ -193,8 +193,8 @@ async function open(
 type StateChannel = {
   appliedIndex: RaftIndex;
   /**
-   * Sets the handler for the state worker's messages that follow its `opened` message, and passes the handler any that
-   * are already queued.
+   * Sets the handler for all messages that the state worker sends after `opened`. Messages that are already queued are
+   * passed to the handler too.
    */
   serve(handler: (message: StateToConsensus) => void): void;
 };
@@ -249,14 +249,15 @@ function reportDiskFull(
   const { leaderId: _, ...rest } = status;
   server.notify({ type: "status-changed", status: { ...rest, isLeader: false } });
   if (!host.reportedLeadership.isLeader) return;
-  // If this node is still the leader once the write succeeds, the Raft loop reports its leadership again.
+  // Report a loss of leadership while the write is blocked. If this node is still the leader afterwards, the Raft loop
+  // reports that again.
   host.reportedLeadership = { isLeader: false, term: status.term, leaderId: undefined };
   host.ports.state.leadership(host.reportedLeadership);
 }
 
 /**
- * Recovers a sole manager whose log has lost entries that state.db has already applied. A snapshot of state.db becomes
- * the log's new base, so no data is lost.
+ * Recovers a cluster's only manager when its Raft log has lost entries. The state database has already applied those
+ * entries, so the log restarts from a snapshot of that database and no data is lost.
  */
 async function adoptState(
   log: SqliteLog,
@@ -473,8 +474,8 @@ function push(worker: Worker, input: HostInput): void {
 }
 
 /**
- * Schedules a Raft loop iteration to run after all messages that have already arrived are queued, so that they share
- * one fsync.
+ * Schedules the next iteration of the Raft loop. It is deferred until the messages that have already arrived are
+ * queued, so that they all share one fsync.
  */
 function scheduleTurn(worker: Worker): void {
   if (worker.isTurnScheduled || worker.isStopped) return;
@@ -520,7 +521,7 @@ function stop(worker: Worker): void {
   worker.isStopped = true;
   worker.lines?.close();
   worker.state.close();
-  // Exit on a later tick, so that the response to `stop`, which is posted from a microtask, is sent first.
+  // Exit on a later tick. The response to `stop` is posted from a microtask and must be sent first.
   setImmediate(() => {
     worker.log.close();
     worker.server.exit();

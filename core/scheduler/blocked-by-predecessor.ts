@@ -1,6 +1,6 @@
 /**
- * Detects that a task cannot be scheduled only because of the old task in its slot, which holds the host port or the
- * memory, or fills `--replicas-max-per-node`.
+ * Detects that a task is unschedulable only because of the old task that it replaces. The old task may hold a host
+ * port, reserve memory, or count towards `--replicas-max-per-node`.
  */
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
@@ -19,8 +19,8 @@ function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
 }
 
 /**
- * Reports whether `newcomer` could be scheduled if `old` stopped. Pass the same `plan` object throughout one
- * orchestrator run, because it is the key for cached node capacities.
+ * Reports whether the task `newcomer` could be scheduled if the task `old` stopped. Node capacities are cached per
+ * `plan` object, so pass the same object throughout an orchestrator run.
  */
 export function isBlockedByPredecessor(plan: PlanInput, newcomer: Task, old: Task): boolean {
   // Consider only tasks that the scheduler has already rejected.

@@ -4,7 +4,10 @@ import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
 
-/** Explains why the slot's task is pending, and what to do. `failed` is the filter that its pinned node fails. */
+/**
+ * Returns a message that explains why a stateful task is pending and what to do. `failed` is the scheduler filter that
+ * rejected the node to which the task's slot is pinned.
+ */
 export function explainPinnedNode(task: Task, home: NodeObject, failed: Filter): string {
   const name = home.description?.Hostname || home.id;
   const { serviceName, slot } = task;

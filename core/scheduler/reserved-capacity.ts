@@ -1,14 +1,14 @@
 /**
- * Reserves capacity on a node for the stateful slots that are pinned to it. While a slot has no scheduled task, its
- * reservations still count as used, so other tasks cannot take its place during a restart, an outage or a drain.
+ * Reserves capacity on a node for the stateful slots (replicas) that are pinned to it. The capacity counts as used even
+ * while a slot has no scheduled task. Other tasks therefore cannot take it during a restart, an outage or a drain.
  *
  * 1. Only slots within the replica count have a reservation.
- * 2. It covers CPU, memory, generic resources (as amounts) and host-mode ports, minus whatever the slot's stopping task
- *    still occupies.
- * 3. Slots that fit are served first. The others reserve the remainder, so that freed capacity goes to them next,
- *    unless the node is too small for them altogether.
+ * 2. A reservation covers CPU, memory, generic resources (as amounts) and host-mode ports. Anything that the slot's
+ *    stopping task still occupies is subtracted.
+ * 3. Slots that fit on the node reserve first. The other slots reserve what is left, so that they get the next capacity
+ *    that becomes free. A slot reserves nothing if the node could never hold it.
  *
- * Reservations are not stored. They are derived from `Service.slots` and the tasks in every run of the scheduler.
+ * Reservations are not stored. The scheduler derives them from `Service.slots` and the tasks in every run.
  */
 import type { NodeId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";

@@ -70,7 +70,7 @@ export const planSchedule: Planner = (input) => {
   }
   const all = [...infos.values()];
   const refused = [...groups.values()].map((group) => placeGroup(draft, group, all));
-  // Explain failures last, so that the messages account for the capacity taken by all groups.
+  // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
   for (const { wish, tasks } of refused) {
     if (tasks.length === 0) continue;
     const why = explain(countFailures(wish, all));

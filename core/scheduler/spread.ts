@@ -1,9 +1,11 @@
 /**
- * Chooses among suitable nodes, using a tree built from the spread preferences.
+ * Chooses a node for a task according to the service's spread preferences.
  *
- * Each preference is one level of the tree, with a branch per label value and one for nodes without the label. At each
- * level, the branch with the fewest tasks of the service wins. Tasks on unsuitable nodes count too, or a full branch
- * would look empty. Source: SwarmKit manager/scheduler/nodeset.go, and nodeLess in scheduler.go.
+ * The nodes are arranged in a tree with one level per preference. Each level has one branch per label value, and one
+ * for nodes without the label. At each level, the branch with the fewest tasks of the service wins. Tasks on nodes that
+ * cannot take the new task are counted too, so that a full branch does not look empty.
+ *
+ * Source: SwarmKit manager/scheduler/nodeset.go, and nodeLess in scheduler.go.
  */
 import { assert } from "../assert.ts";
 import { labelOf } from "../placement/constraint.ts";
@@ -68,8 +70,9 @@ export function choose(root: Branch): Candidate | undefined {
 }
 
 /**
- * Records that a task was placed on `candidate`, which must be the node that `choose` last returned, and removes that
- * node from the tree unless `isStillSuitable`. No other node's counts may have changed since. It runs in O(log nodes).
+ * Records that a task was placed on `candidate`, in O(log nodes) time. Removes the node from the tree unless
+ * `isStillSuitable` is true. `candidate` must be the last result of `choose`, and no other node's counts may have
+ * changed since that call.
  */
 export function place(
   root: Branch,
@@ -107,8 +110,11 @@ function sink(heap: Candidate[], place: number): void {
 }
 
 /**
- * Orders nodes from best to worst. It prefers fewer recent failures (only if either node has at least FAILURES_MAX),
- * then fewer tasks of the service, then fewer tasks in total, then the lower node ID.
+ * Orders nodes from best to worst for a task. In order of priority, it prefers the node with:
+ * 1. fewer recent failures, but only if either node has at least FAILURES_MAX
+ * 2. fewer tasks of the service
+ * 3. fewer tasks in total
+ * 4. the lower node ID
  */
 export function compareCandidates(a: Candidate, b: Candidate): number {
   if (a.failureCount >= FAILURES_MAX || b.failureCount >= FAILURES_MAX) {

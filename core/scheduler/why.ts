@@ -45,8 +45,8 @@ export type NodeVerdict = {
 };
 
 /**
- * Explains for every node whether it can run the task, with the nodes that are easiest to fix first. For a global task
- * or a pinned stateful slot, only the task's own node is returned.
+ * Explains for each node whether it can run the task. The nodes whose problems are easiest to fix come first. If the
+ * task is bound to one node (a global task or a pinned stateful task), only that node is returned.
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
@@ -65,8 +65,8 @@ export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVe
 }
 
 /**
- * Explains for every node whether a stateful slot could be moved to it. The resources used by the slot's current tasks
- * count as free.
+ * Returns, for each node, whether a stateful slot could move there and why. The resources that the slot's current tasks
+ * use are counted as free.
  */
 export function moveVerdicts(
   view: ClusterView,
@@ -304,7 +304,7 @@ function constraintReason(constraint: Constraint, node: NodeObject) {
 /** The maximum number of slots named in a message about reserved capacity. */
 const KEPT_NAMES_MAX = 3;
 
-/** Describes the node's capacity that is reserved for stateful slots, for appending to a message. */
+/** Returns a message suffix that describes how much of the node's capacity is reserved for stateful replicas. */
 function keptPart(kind: string, { slotReservations: kept }: NodeInfo): string {
   const rooms = [...kept.values()].filter(({ amounts }) => (amounts.get(kind) ?? 0) > 0);
   if (rooms.length === 0) return "";

@@ -27,7 +27,10 @@ export type Tables = {
 export type TableName = keyof Tables;
 
 type Meta = "version" | "createdAtMs" | "updatedAtMs";
-/** An object as proposed. `apply` fills in its version and timestamps, and a service's specVersion. */
+/**
+ * An object as it appears in a Raft proposal. It lacks the fields that `apply` fills in: the version, the timestamps
+ * and, for a service, `specVersion`.
+ */
 export type Draft<T extends TableName> = T extends "service"
   ? Omit<Tables["service"], Meta | "specVersion">
   : Omit<Tables[T], Meta>;
@@ -58,8 +61,9 @@ export type UpdateAction = {
 export type RemoveAction = { type: "remove"; table: TableName; id: string; ifVersion?: RaftIndex };
 
 /**
- * A status reported by the task's node. It is dropped if the task no longer exists, is on another node, or would move
- * to an earlier state. Within the same state, the newer report wins.
+ * A task status reported by the task's node. It is dropped if the task no longer exists or is on another node. It is
+ * also dropped if it would move the task back to an earlier state. If two reports have the same state, the newer one
+ * wins.
  */
 export type TaskStatusAction = {
   type: "task-status";
@@ -74,7 +78,10 @@ export type Proposal = {
   /** A unique ID, by which the proposer finds the outcome. */
   id: string;
   atMs: UnixMs;
-  /** `all`: one rejected action rejects the whole proposal. `each`: rejected actions are skipped (used by planners). */
+  /**
+   * With `all`, one rejected action rejects the whole proposal. With `each`, rejected actions are skipped. The leader's
+   * control loops use `each`.
+   */
   mode: "all" | "each";
   actions: StoreAction[];
   /**
@@ -89,7 +96,8 @@ export type Proposal = {
 export type Outcome =
   | {
       type: "applied";
-      index: RaftIndex /** The number of actions skipped in mode `each`. */;
+      index: RaftIndex;
+      /** The number of actions that were rejected and skipped. This happens only if the proposal's mode is `each`. */
       droppedCount: number;
     }
   | {

@@ -71,9 +71,9 @@ const OWN_FIELDS: ReadonlySet<string> = new Set(["id", "version", "createdAtMs",
 export type ApplyResult = { outcome: Outcome; changes: Change[] };
 
 /**
- * Applies a committed entry and advances the index. An empty entry only advances the index. If the entry raises the
- * cluster's feature level above `ownLevel`, it is not applied and `neededLevel` is returned. The caller must then stop,
- * because this binary would compute a different state from the other managers.
+ * Applies a committed entry and advances the index. An empty entry only advances the index. An entry that raises the
+ * cluster's feature level above `ownLevel` is not applied, and `neededLevel` is returned instead. The caller must then
+ * stop, because this binary is too old to compute the same state as the other managers.
  */
 export function applyEntry(
   rows: RowStore,
@@ -181,9 +181,9 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
         return unreachable(action);
     }
   } catch (error) {
-    // A failed assertion is a bug and must crash the thread. Any other error comes from reading a malformed object.
-    // Every replica throws that error before changing anything (see RowStore.put), so the action can safely be
-    // rejected.
+    // A failed assertion is a bug and must crash the thread. Any other error means that the object is malformed.
+    // Rejecting the action is safe, because every manager hits the same error before changing any state (see
+    // RowStore.put).
     if (error instanceof AssertionError) throw error;
     return invalid(`Invalid action: its object is malformed: ${String(error)}`);
   }
@@ -245,7 +245,8 @@ function applyUpdate(rows: RowStore, action: UpdateAction, context: Context): Re
     const isNewSpec = "spec" in set && action.isSameSpec !== true;
     next["specVersion"] = isNewSpec ? context.index : before.specVersion;
   }
-  // The cast is safe: `next` is the stored object with fields of the same table's type replaced.
+  // The cast is safe, because `next` is a copy of the stored object in which some fields were replaced with values of
+  // the right type.
   return write(rows, table, next as Tables[TableName], "update", context);
 }
 
@@ -283,9 +284,10 @@ function applyTaskStatus(
 }
 
 /**
- * Merges a reported status into the stored one. Two details shown in the task history are kept if the new report lacks
- * them: the container (which the node may already have removed), and the error with which a manager explained why it
- * stopped the task.
+ * Merges a reported task status into the stored status. Two fields are kept if the report lacks them, because the task
+ * history shows them:
+ * - `container`, which the node may already have removed.
+ * - `err`, which holds a manager's reason for stopping the task.
  */
 export function mergeStatus(before: TaskStatus, next: TaskStatus): TaskStatus {
   const merged = { ...next };

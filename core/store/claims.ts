@@ -14,15 +14,15 @@ import type { TableName, Tables } from "./action.ts";
 import type { ObjectKey } from "./rows.ts";
 
 /**
- * The unique values (names, ports, addresses) that an object uses, each as a string `<kind>/…`; see `claimsOf` for the
- * kinds. Several objects may have the same `shared` value, but no other object may use an `exclusive` one.
+ * The names, ports and addresses that an object uses, each as a string `<kind>/…` (see `claimsOf`). A value in
+ * `exclusive` may not be used by any other object. A value in `shared` may be used by several objects.
  */
 export type Claims = { exclusive: string[]; shared: string[] };
 
 /**
- * Reports whether the task still holds its IP addresses. They are released once the task can no longer have a
- * container, because it is dead or was shut down before being assigned. The allocator and the store's conflict check
- * must both use this rule, or the store would reject the allocator's choices.
+ * Reports whether the task still holds its IP addresses. A task releases them when it is dead, or when it was shut down
+ * before being assigned to a node. The allocator and the store's conflict check must both use this rule, or the store
+ * would reject the allocator's choices.
  */
 export function holdsAddresses(task: Pick<Task, "desiredState" | "status">): boolean {
   if (isTaskDead(task.status.state)) return false;
@@ -120,9 +120,9 @@ export function referencesOf<T extends TableName>(table: T, object: Tables[T]): 
     ];
   }
   if (row.table === "attachment") return [`network/${row.object.networkId}`];
-  // A task that is being shut down does not block the removal of its network, because `stack rm` removes both at once.
-  // Its addresses stay claimed, and allocator/ipam.ts allocates no subnet over them. Source: SwarmKit
-  // controlapi/network.go.
+  // A task that is shutting down does not block the removal of its network, because `stack rm` removes both at once.
+  // The task's addresses stay reserved, so allocator/ipam.ts does not allocate a subnet that contains them. Source:
+  // SwarmKit controlapi/network.go.
   if (row.table === "task" && holdsAddresses(row.object) && isWanted(row.object)) {
     const networks = (row.object.networks ?? []).map((network) => `network/${network.networkId}`);
     return [...new Set(networks)];

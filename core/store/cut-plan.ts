@@ -17,8 +17,8 @@ const ACTIONS_PER_PROPOSAL_MAX = 200;
 const SHARED_BYTES_MAX = 1024 * 1024;
 const PROPOSALS_MAX = 64;
 /**
- * The maximum total size of the proposals from one run of the control loops. It is half of Raft's
- * UNCOMMITTED_BYTES_MAX, which leaves the rest for users' proposals.
+ * The maximum total size of the Raft proposals from one run of the leader's control loops. It is half of Raft's
+ * UNCOMMITTED_BYTES_MAX. The other half is left for changes that users request.
  */
 const PLAN_BYTES_MAX = 16 * 1024 * 1024;
 /** An action of about this many characters or more counts as large. */

@@ -25,8 +25,8 @@ declare const SHOAL_LEVEL: number | undefined;
 /** The highest feature level that this binary supports. */
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
 /**
- * From this feature level on, a node receives the assignments common to all nodes (peers, networks, services,
- * endpoints) as separate incremental updates (core/dispatcher/shared-table.ts).
+ * The lowest feature level at which a node receives cluster-wide data (peers, networks, services, endpoints) as
+ * separate incremental updates. See core/dispatcher/shared-table.ts.
  */
 export const SHARED_UPDATES_LEVEL = 2;
 /** From this feature level on, a peer accepts large RPC messages in chunks. */
@@ -37,13 +37,13 @@ export const CHUNKED_MESSAGES_LEVEL = 2;
  */
 export const PREPARED_UPDATES_LEVEL = 2;
 /**
- * From this feature level on, a node can reach peers whose node index is too high to be encoded in a netfilter packet
- * mark (`isMarked` in objects/node.ts).
+ * From this feature level on, a node can reach peers with any node index. At lower levels, the index must fit in a
+ * netfilter packet mark (`isMarked` in objects/node.ts).
  */
 export const UNMARKED_PEERS_LEVEL = 2;
 /** From this cluster feature level on, nodes may update the DNS names and hostnames of their standalone containers. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
-/** The feature level of a cluster or node that does not record one. */
+/** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 
 export function clusterLevel(view: Pick<ClusterView, "cluster">): number {
@@ -80,8 +80,9 @@ export function oldManagers(view: Pick<ClusterView, "nodes">, level: number): st
 }
 
 /**
- * Rejects the use of a feature that the cluster's level does not allow yet.
- * @throws {ClusterError} failed-precondition, naming the managers that need an upgrade.
+ * Checks that the cluster's feature level is high enough for a feature.
+ * @throws {ClusterError} with code `failed-precondition` if it is not. The message names the managers that need an
+ * upgrade.
  */
 export function requireLevel(view: ClusterView, level: number, what: string): void {
   const known = clusterLevel(view);

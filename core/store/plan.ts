@@ -7,9 +7,9 @@ import type { ClusterView } from "./view.ts";
 export type Reason = { objectId: string; message: string };
 
 /**
- * The result of a planner (an orchestrator, the allocator or the scheduler): the store actions that move the cluster
- * towards its desired state. Once they are applied, running the planner again with the same time yields no actions.
- * `wakeAtMs` is the time at which the planner must run again even if the state does not change.
+ * The result of a planner (an orchestrator, the allocator or the scheduler). `actions` move the cluster towards its
+ * desired state. Once they are applied, a second run at the same time produces no actions. `wakeAtMs` is when the
+ * planner must run again, even if the state does not change.
  */
 export type Plan = { actions: StoreAction[]; wakeAtMs?: UnixMs; reasons: Reason[] };
 

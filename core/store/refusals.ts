@@ -19,8 +19,8 @@ export function notFound(table: TableName, id: string): Refusal {
 }
 
 /**
- * Rejects a write if `ifVersion` is given and differs from the stored `version`. The Docker CLI matches the text of
- * this message.
+ * Rejects a write if `ifVersion` is given and differs from the stored `version`. Do not reword the error message,
+ * because the Docker CLI matches its text.
  */
 export function refuseVersion(version: number, ifVersion: number | undefined): Refusal | undefined {
   if (ifVersion === undefined || ifVersion === version) return undefined;
@@ -48,8 +48,10 @@ export function refuseWrite<T extends TableName>(
 }
 
 /**
- * Rejects a reported task status if it moves to an earlier state, leaves a terminal state, or has the same state as the
- * stored status but an older timestamp.
+ * Rejects a reported task status in these cases:
+ * - It moves the task to an earlier state.
+ * - It moves the task out of a terminal state.
+ * - It has the same state as the stored status, but an older timestamp.
  */
 export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefined {
   const from = TASK_STATE_ORDER[task.status.state];
@@ -81,8 +83,8 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
     if (rows.get("service", next.serviceId)) return undefined;
     return { code: "not-found", message: `service ${next.serviceId} not found` };
   }
-  // Compare only the states, not the timestamps. A manager that records why a task is waiting uses its own clock, which
-  // may be behind the stored timestamp.
+  // Compare only the states, not the timestamps. A manager may update the status to say why a task is waiting, and its
+  // clock may be behind the stored timestamp.
   if (TASK_STATE_ORDER[next.status.state] < TASK_STATE_ORDER[before.status.state]) {
     return refuseStatus(before, next.status);
   }
@@ -249,7 +251,7 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
     case "task":
     case "attachment":
     case "stack":
-      // A removed service's tasks stay: the orchestrator stops and removes them.
+      // A service can be removed while it still has tasks. The orchestrator then stops and removes them.
       return undefined;
     case "network":
       return refuseNetworkRemoval(rows, id);
@@ -286,8 +288,8 @@ function refuseNetworkRemoval(rows: RowStore, id: string): Refusal | undefined {
       };
     }
   }
-  // Ignore tasks whose service has been removed. They are about to be stopped, and `stack rm` removes services and
-  // networks at once.
+  // Ignore tasks whose service has been removed, because they are about to be stopped. Otherwise they would block
+  // `stack rm`, which removes services and networks together.
   const user = rows.referrers(`network/${id}`).find((key) => !isLeftBehind(rows, key));
   if (user === undefined) return undefined;
   // "service/…" sorts before "task/…", so the message names a service first, as Docker Swarm does.

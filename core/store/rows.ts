@@ -6,21 +6,24 @@ import type { ClusterView } from "./view.ts";
 export type ObjectKey = string;
 
 /**
- * The store interface that `apply` uses: a view's reads, the claim and reference indexes (claims.ts), and writes.
- * Writes are not validated here, because `apply` has done that. memory-rows.ts implements it.
+ * The store interface that `apply` uses. It adds write methods and two indexes (claims.ts) to the read methods of a
+ * view. One index tracks claimed values such as names and ports, and the other tracks references between objects.
+ * Writes are not validated here, because `apply` has done that. memory-rows.ts implements the interface.
  */
 export type RowStore = ClusterView & {
   get<T extends TableName>(table: T, id: string): Tables[T] | undefined;
   /**
    * Creates or replaces an object.
-   * @throws if the object is so malformed that its name, ports or addresses cannot be read. The store is then
-   * unchanged.
+   * @throws if the object's name, ports or addresses are malformed and cannot be read. The store is then unchanged.
    */
   put<T extends TableName>(table: T, object: Tables[T]): void;
   delete(table: TableName, id: string): void;
   /** Returns the object that exclusively holds this unique value (a name, port or address; see claims.ts), if any. */
   exclusiveHolder(claim: string): ObjectKey | undefined;
-  /** Returns the objects that share this value (a host-mode port; see claims.ts), sorted by key. */
+  /**
+   * Returns the objects that have a shared claim on this value, sorted by key. Host-mode ports are shared claims
+   * (claims.ts).
+   */
   sharedHolders(claim: string): readonly ObjectKey[];
   /** The objects that reference `target`, sorted by key. */
   referrers(target: ObjectKey): readonly ObjectKey[];

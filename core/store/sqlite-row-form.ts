@@ -7,7 +7,10 @@ type StoredRow = { id: string; version: number; body: string };
 
 export type RowEncoding = {
   seal(table: TableName, row: StoredRow): string;
-  /** @throws {ClusterError} internal if the row cannot be decrypted. */
+  /**
+   * Decrypts a row.
+   * @throws {ClusterError} with code `internal` if the row cannot be decrypted.
+   */
   open(table: TableName, row: StoredRow): string;
   /** Returns the value stored in the `name` column for lookups by this name. */
   nameOf(name: string): string;
@@ -22,7 +25,10 @@ export const PLAINTEXT_ROWS: RowEncoding = {
   isOf: (body) => !isSealedText(body),
 };
 
-/** The size of a reader's cache of decrypted bodies, in characters. Decryption costs three times as much as parsing. */
+/**
+ * The size of a reader's cache of decrypted rows, in characters. Rows are cached because decryption costs three times
+ * as much as parsing.
+ */
 const OPENED_LENGTH_MAX = 16 * 1024 * 1024;
 
 /**

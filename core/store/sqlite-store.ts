@@ -34,7 +34,7 @@ import type { ClusterView } from "./view.ts";
  * checksum to each row.
  */
 const FORMAT_VERSION = 2;
-/** The suffix with which an unusable file is moved aside, replacing any earlier one. */
+/** The suffix added to an unusable file when it is moved aside. An earlier file with that name is overwritten. */
 const DAMAGED_SUFFIX = ".damaged";
 const FILE_SUFFIXES = ["", "-wal", "-shm"] as const;
 /** How long to wait for a lock. A checkpoint or restore may hold it briefly; a longer wait indicates a fault. */
@@ -76,7 +76,8 @@ export type AppliedBatch = {
   outcomes: { proposalId: string; outcome: Outcome }[];
   changes: Change[];
   /**
-   * Set if applying stopped because the cluster now requires this feature level, which this binary does not support.
+   * Set if the cluster now requires a feature level that this binary does not support. No further entries were applied.
+   * The value is the required level.
    */
   neededLevel?: number;
   /** The hashes of the state computed after entries that requested a consistency check (`Proposal.isCheck`). */
@@ -105,18 +106,18 @@ export type StateStore = {
   /** Encodes the state at the applied index. Equal states produce identical bytes. */
   snapshot(): { index: RaftIndex; data: Uint8Array<ArrayBuffer> };
   /**
-   * Replaces the whole state with a snapshot, in one transaction. If the snapshot requires a feature level that this
-   * binary does not support, it returns that level and changes nothing.
-   * @throws {ClusterError} internal if the snapshot is corrupt. The state is then unchanged.
+   * Replaces the whole state with a snapshot, in one transaction. If this binary does not support the snapshot's
+   * feature level, changes nothing and returns that level as `neededLevel`.
+   * @throws {ClusterError} with code `internal` if the snapshot is corrupt. The state is then unchanged.
    */
   restore(data: Uint8Array, at: { index: RaftIndex; term: number }): { neededLevel?: number };
   close(): void;
 };
 
 /**
- * Opens or creates state.db and loads it into memory. If `room` is given, a write that finds the disk full blocks until
- * space is available.
- * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
+ * Opens or creates state.db and loads it into memory. If `room` is given and the disk is full, writes block until space
+ * is available.
+ * @throws {ClusterError} with code `failed-precondition` if a newer version of shoal wrote the file.
  * @throws {UnusableStateError} if the file is corrupt or has an older format.
  */
 export function openStateStore(
@@ -157,9 +158,9 @@ function isDamage(error: unknown): error is Error {
 }
 
 /**
- * Like `openStateStore`, but moves an unusable file aside (`state.db.damaged`) and opens an empty one, which Raft then
- * refills. `rebuiltBecause` gives the reason.
- * @throws {ClusterError} failed-precondition if a newer version of shoal wrote the file.
+ * Like `openStateStore`, but renames an unusable file to `state.db.damaged` and opens an empty store. Raft then refills
+ * the store, and `rebuiltBecause` gives the reason.
+ * @throws {ClusterError} with code `failed-precondition` if a newer version of shoal wrote the file.
  */
 export function openOrRebuildStateStore(
   path: string,
@@ -219,7 +220,10 @@ function stateStore(
   refuseDamagedIndex(database);
   rows.replaceAll(allRows(database, form), readAppliedIndex(database));
 
-  /** Changes that are not in the file yet, by object. Only an object's last change is written. */
+  /**
+   * The changes that have not been written to the file yet, keyed by object. Only the last change to each object is
+   * written.
+   */
   const unwritten = new Map<string, Change>();
   let lastUnwritten: Entry | undefined;
   const writeChanges = database.transaction((last: Entry) => {
@@ -328,9 +332,9 @@ export type StateReader = {
 };
 
 /**
- * Opens an existing state.db read-only while the worker writes to it. `onDamage` is called if a read finds corruption;
- * the next start then rebuilds the file.
- * @throws {ClusterError} failed-precondition if the file has another format version.
+ * Opens an existing state.db read-only while the worker writes to it. `onDamage` is called if a read finds corruption.
+ * The file is then rebuilt at the next start.
+ * @throws {ClusterError} with code `failed-precondition` if the file has a different format version.
  */
 export function openStateReader(
   path: string,

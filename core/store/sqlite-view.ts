@@ -6,8 +6,8 @@ import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import type { ClusterView } from "./view.ts";
 
 /**
- * Prepares the queries for a connection. `at(index)` returns the view for one read transaction, which the caller must
- * hold open; `index` is the applied index read in that transaction.
+ * Prepares the queries for a database connection. `at(index)` returns a view that is valid for one read transaction.
+ * The caller must keep that transaction open, and pass the applied Raft index that it read in the transaction.
  */
 export function createSqliteView(
   database: Database,
@@ -39,7 +39,7 @@ export function createSqliteView(
     const known = new Map<string, T>();
     return (id: string): T => {
       if (!known.has(id)) known.set(id, read(id));
-      return known.get(id) as T; // The entry was just set, and may legitimately be undefined.
+      return known.get(id) as T; // The cast is safe: the entry was just set. Its value may legitimately be undefined.
     };
   };
   const byName = <T extends TableName>(table: T) => {

@@ -1,4 +1,7 @@
-/** Crashes the thread with an error from background work. It throws from a new task, so no promise can swallow it. */
+/**
+ * Crashes the thread with an error from background work. The error is thrown from a `setImmediate` callback, so no
+ * promise can swallow it.
+ */
 export function crash(error: unknown): void {
   setImmediate(() => {
     throw error;

@@ -25,7 +25,7 @@ export type Member = {
 
 export type MembershipChange =
   | { type: "add-learner"; nodeId: NodeId; addr: string }
-  /** Makes a learner a voter. It is rejected with failed-precondition until the learner has caught up. */
+  /** Promotes a learner to voter. Fails with `failed-precondition` until the learner has caught up. */
   | { type: "promote"; nodeId: NodeId }
   | { type: "remove"; nodeId: NodeId }
   | { type: "set-addr"; nodeId: NodeId; addr: string };
@@ -39,7 +39,10 @@ export type RaftStatus = {
   /** The members of the committed configuration, including learners. Version 0.1.0 does not send this field. */
   settled?: NamedManagers;
   members: (Member & {
-    /** Leader only: the member's acknowledged index, and whether it responded within the last election timeout. */
+    /**
+     * Set only on the leader. `matchIndex` is the last log index that the member acknowledged. `isReachable` is true if
+     * the member responded within the last election timeout.
+     */
     matchIndex?: RaftIndex;
     isReachable?: boolean;
   })[];
@@ -71,14 +74,15 @@ export type ConsensusInput =
       tickMs: number;
     }
   /**
-   * Proposes a log entry. The response is `{ type: "committed", index }`, once the entry is committed (it may not be
-   * applied yet). Errors: not-leader, proposal-dropped, busy. If `term` is given, the request fails with not-leader in
-   * any other term.
+   * Proposes a log entry. The response is `{ type: "committed", index }`, sent once the entry is committed (it may not
+   * be applied yet). The possible error codes are `not-leader`, `proposal-dropped` and `busy`. If `term` is given and
+   * is not the current term, the request fails with `not-leader`.
    */
   | { type: "propose"; data: Uint8Array; term?: number | undefined }
   /**
-   * Requests the index for a linearizable read; it also works on followers. The response is `{ type: "read-ready",
-   * index }`, and the caller may read once the state is applied up to `index`. Errors: no-quorum, deadline.
+   * Requests the index for a linearizable read. It also works on followers. The response is `{ type: "read-ready",
+   * index }`, and the caller may read once the state is applied up to `index`. It can fail with code `no-quorum` or
+   * `deadline`.
    */
   | { type: "read-index" }
   /** Changes the Raft membership; leader only. The response is `{ type: "committed", index }`. */
@@ -100,9 +104,9 @@ export type ConsensusInput =
   /** Notification: the peers to which this thread connects directly from now on, and the certificate to use. */
   | { type: "lines"; settings: RaftTransportSettings }
   /**
-   * Notification: the current list of managers, which this node's agent received from the leader's dispatcher. Raft
-   * accepts their messages even while the local log does not list them yet (raft/peer-filter.ts). It is sent before the
-   * first `peer-message` and whenever the list changes.
+   * Notification: the current list of managers, as announced by the leader outside the Raft log. Raft accepts messages
+   * from these managers even if the local log does not list them yet (raft/peer-filter.ts). Sent before the first
+   * `peer-message` and whenever the list changes.
    */
   | { type: "named"; managers: NamedManagers }
   /**
@@ -114,7 +118,7 @@ export type ConsensusInput =
   | { type: "stop" };
 
 export type ConsensusResponse =
-  /** `lost` describes any data loss that was accepted when opening the log. */
+  /** `lost` describes any missing or corrupt data that was tolerated when the log was opened. */
   | { type: "ready"; status: RaftStatus; lost?: string }
   | { type: "committed"; index: RaftIndex }
   | { type: "read-ready"; index: RaftIndex }
@@ -135,8 +139,8 @@ export type ConsensusOutput =
   /** This node was removed from the Raft membership, and the entry that removed it is committed. */
   | { type: "removed" }
   /**
-   * A message from this peer was rejected. `fault` describes what was invalid about it; without `fault`, the peer is
-   * not a known member.
+   * A message from this peer was rejected. `fault` describes why the message was invalid. If `fault` is absent, the
+   * message was rejected because the peer is not a known member.
    */
   | { type: "rejected"; nodeId: NodeId; fault?: string }
   | DiskFull;
@@ -185,7 +189,7 @@ export type ConsensusToState =
   | { type: "take-snapshot" };
 
 export type StateToConsensus =
-  /** The first message. It gives the applied index, after which replay starts. */
+  /** The first message. It gives the index of the last applied log entry. Later entries are then replayed. */
   | { type: "opened"; appliedIndex: RaftIndex }
   | { type: "applied"; index: RaftIndex }
   /** A proposal from the leader's control loops. It may be lost without an error if leadership changes. */
@@ -242,15 +246,18 @@ export type StateInput =
   | { type: "choose-places"; count: number }
   /** Leader only: the node's agent is shutting down deliberately. Response: `{ type: "done" }`. */
   | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
-  /** Notification to a leader every PULSE_MS: the main thread is alive, and so can receive heartbeats. */
+  /**
+   * Sent every PULSE_MS while this node is the leader. It shows that the main thread is responsive and can receive
+   * heartbeats from nodes.
+   */
   | { type: "pulse" }
   /** Notification: how far this host's clock is ahead of the time on which the managers agree. */
   | { type: "clock"; aheadMs: number }
   /** Notification to a leader every second: the Raft members that are unreachable. */
   | { type: "silent-members"; nodeIds: NodeId[] }
   /**
-   * Notification: whether a request on the main thread is waiting for a log entry to be applied. If so, the state
-   * worker writes and announces entries immediately; otherwise it batches them for a few milliseconds.
+   * Tells the state worker whether a request is waiting for a log entry to be applied. While one is waiting, the worker
+   * writes and reports entries immediately. Otherwise it batches them for a few milliseconds.
    */
   | { type: "awaited"; isAwaited: boolean }
   /** Task statuses from a node, which are proposed in batches. Response: `{ type: "done" }`, once they are applied. */
@@ -259,7 +266,10 @@ export type StateInput =
       nodeId: NodeId;
       sessionId: string;
       statuses: { taskId: string; status: TaskStatus }[];
-      /** True if, with this report, the node has sent the status of every one of its tasks since the session began. */
+      /**
+       * True if this report completes the node's initial status: the node has now reported each of its tasks in this
+       * session.
+       */
       hasToldAll: boolean;
     }
   /** Notification: `isHeld` is true while the disk is nearly full. The state worker then makes no Raft proposals. */
@@ -288,9 +298,7 @@ export type StateOutput =
       changes: Change[];
     }
   | { type: "restored"; index: RaftIndex }
-  /**
-   * An assignment message for a node. The main thread must send these messages on the session's connection in order.
-   */
+  /** An assignment message for a node. The main thread must forward these messages to the node's session in order. */
   | { type: "assignments"; sessionId: string; message: AssignmentsMessage }
   /**
    * Encoded updates of the assignments common to all nodes (leader/worker-update.ts). The main thread must send them in
@@ -301,7 +309,10 @@ export type StateOutput =
   | { type: "session-end"; sessionId: string; reason: string }
   /** The cluster requires a feature level that this binary does not support, so no more entries are applied. */
   | { type: "outdated"; level: number }
-  /** The hash of the state after the entry at `index`, which requested a consistency check between the managers. */
+  /**
+   * The hash of the state after applying the entry at `index`. That entry requested a consistency check between the
+   * managers.
+   */
   | { type: "digest"; index: RaftIndex; digest: string }
   /** A problem on the leader, to be logged by the main thread. */
   | { type: "warning"; message: string }

@@ -39,8 +39,8 @@ export type DnsReply = {
   records: { name: string; type: "A" | "AAAA" | "PTR"; ttlS: number; data: string }[];
 };
 /**
- * Either a reply, or an instruction to forward the query upstream. `isBare` is true for a name without dots, which gets
- * NXDOMAIN unless an upstream server resolves it.
+ * Either a reply, or an instruction to forward the query upstream. `isBare` is true if the name has no dots. Such a
+ * name gets NXDOMAIN unless an upstream server resolves it.
  */
 export type DnsAnswer = DnsReply | { type: "forward"; isBare?: true };
 
@@ -62,17 +62,17 @@ export function answerQuestion(
     // A "bare" name has no dots. The root zone (an empty name) does not count: clients query it for NS records, so it
     // is always forwarded.
     const isBare = name !== "" && !name.includes(".");
-    // A name that exists only on another overlay network gets NXDOMAIN, so that it does not leak to upstream servers.
-    // Container hostnames are still forwarded: a container may be named after its node (`{{.Node.Hostname}}`), and
-    // clients on other networks must still resolve that LAN host.
+    // Reply NXDOMAIN for a name that exists only on another overlay network, so that the name does not leak to upstream
+    // servers. Container hostnames are an exception and are forwarded. A container may have its node's hostname
+    // (`{{.Node.Hostname}}`), and clients on other networks must still be able to resolve that node.
     const isOurs = isBare && table.ordered.some((network) => network.sources.has(name));
     if (isOurs || /^tasks\.[^.]*$/.test(name)) {
       return { type: "reply", code: "NXDOMAIN", records: [] };
     }
     return isBare ? { type: "forward", isBare } : { type: "forward" };
   }
-  // The service has no ready task. An empty answer would also be correct, but it carries no TTL, and c-ares (Node, Bun,
-  // curl) caches it for an hour.
+  // The service has no ready task, so reply NXDOMAIN. An empty answer would also be correct, but it has no TTL, so
+  // c-ares (used by Node, Bun and curl) would cache it for an hour.
   if (found.v4.length === 0 && found.v6.length === 0) {
     return { type: "reply", code: "NXDOMAIN", records: [] };
   }

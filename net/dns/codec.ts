@@ -122,8 +122,8 @@ function findEdns(bytes: Buffer, start: number, count: number): number | undefin
 }
 
 /**
- * Encodes a response. If it is too large, it keeps the records that fit and sets the truncation flag. Resolvers then
- * retry over TCP, and those that cannot (musl before 1.2.4) still get some records.
+ * Encodes a DNS response. A response that is too large keeps the records that fit and gets the truncation flag.
+ * Resolvers then retry over TCP. A resolver without TCP support (musl before 1.2.4) still gets some records.
  */
 export function encodeAnswer(
   query: DecodedQuery,

@@ -7,7 +7,10 @@ import { existsSync } from "node:fs";
 import { inNamespace } from "../mesh/kernel/netlink.ts";
 
 const NAMESPACES_MAX = 4_096;
-/** Long enough for Docker's embedded resolver, which waits 4 s for each upstream server before it tries the next. */
+/**
+ * The query timeout. It is long because Docker's embedded resolver waits 4 s for each upstream server before it tries
+ * the next.
+ */
 const QUERY_TIMEOUT_MS = 10_000;
 const HEADER_BYTES = 12;
 

@@ -26,8 +26,8 @@ export type DnsClient = {
 };
 
 /**
- * Identifies the client that sent a query from `address` to the bridge gateway `gateway`, and finds its overlay
- * networks.
+ * Identifies the client that sent a DNS query, and finds its overlay networks. `address` is the query's source, and
+ * `gateway` is the bridge address that received it.
  */
 export function dnsClientAt(
   names: NameTable,
@@ -40,16 +40,16 @@ export function dnsClientAt(
   }
   const own = new Set(container.addresses.flatMap((one) => networksOfClient(names, one)));
   const networks = names.ordered.filter((network) => own.has(network));
-  // The container's resolv.conf names one gateway. A query that arrives at a different gateway was forwarded by
-  // Docker's embedded resolver, and passing it back to that resolver would create a loop.
+  // Apply the redirect only if the query arrived at the gateway named in the container's resolv.conf. A query at any
+  // other gateway came from Docker's embedded resolver, and sending it back there would create a loop.
   const redirect = container.redirect?.gateway === gateway ? container.redirect : undefined;
   return { address, networks, container, redirect };
 }
 
 /**
- * Returns true if the query should be passed to Docker's embedded resolver in the client's container, which applies the
- * container's own DNS settings. This applies only to containers whose resolv.conf points at this server, and only to
- * names of containers on host-local networks and names that the cluster does not know.
+ * Returns true if the query should be passed to Docker's embedded resolver, which applies the container's own DNS
+ * settings. This happens only if the container's resolv.conf points at this server. Two kinds of name are passed on:
+ * names of containers on host-local networks, and names that the cluster does not know.
  */
 export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAnswer): boolean {
   if (!redirect) return false;
@@ -64,9 +64,11 @@ export function engineResolver({ container }: DnsClient): Resolver[] {
 }
 
 /**
- * Returns the upstream DNS servers that the user configured for the client's task, or undefined to use the host's
- * servers. Returns `none` for a container that has only internal networks and cannot reach any configured server
- * itself, because forwarding its queries would bypass the network isolation.
+ * Returns the upstream DNS servers that the user configured for the client's task. Returns undefined if the host's
+ * servers should be used.
+ *
+ * Returns `none` if the container has only internal networks and cannot reach any configured server. Forwarding its
+ * queries would bypass the network isolation.
  */
 export function allowedResolvers(
   names: NameTable,

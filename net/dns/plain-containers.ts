@@ -1,8 +1,9 @@
 /**
- * Tracks the standalone containers (not tasks) on this node that need special DNS handling: containers on several
- * overlay networks, and containers whose embedded Docker resolver does not forward to this server. The main thread
- * supplies the list (agent/node/local/container-dns.ts). The list is saved to disk, because after a restart the DNS
- * server runs before the agent has queried the Docker Engine.
+ * Tracks the standalone containers (not tasks) on this node that need special DNS handling. A container needs it if it
+ * is on several overlay networks, or if its embedded Docker resolver does not forward to this server.
+ *
+ * The main thread supplies the list (agent/node/local/container-dns.ts). The list is saved to disk, because after a
+ * restart the DNS server runs before the agent has queried the Docker Engine.
  */
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";

@@ -249,8 +249,8 @@ function createResponder(
 }
 
 /**
- * Sends a UDP response, with retries. If an earlier response went to a client that had closed its socket, the resulting
- * ICMP error makes the next send fail, even when that send is for a different client.
+ * Sends a UDP response, with retries. A send can fail because of an ICMP error that belongs to an earlier response.
+ * This happens if any earlier client had already closed its socket.
  */
 function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: number, asker: string) {
   for (let tries = 0; tries < SEND_TRIES_MAX && !socket.closed; tries += 1) {

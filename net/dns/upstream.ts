@@ -25,7 +25,10 @@ const SOCKETS_MAX = 64;
 const RESOLV_CONF_AGE_MS = 1_000;
 const TCP_MESSAGE_BYTES_MAX = 65_535;
 
-/** The response codes SERVFAIL and REFUSED (RFC 1035 §4.1.1). As in libnetwork, the next server is tried after them. */
+/**
+ * The DNS response codes that cause a retry with the next server, as in libnetwork: SERVFAIL and REFUSED (RFC 1035
+ * §4.1.1).
+ */
 const RETRY_RCODES = new Set([2, 5]);
 
 export type Upstream = {
@@ -52,8 +55,8 @@ type Socket = Bun.udp.ConnectedSocket<"buffer">;
 type Waiter = { query: Uint8Array; resolve(answer: Uint8Array | undefined): void };
 
 /**
- * Parses the name servers in a resolv.conf. Loopback servers (local stubs) are returned separately as a fallback; they
- * are reachable because queries are sent from the host's namespace.
+ * Parses the name servers in a resolv.conf. Loopback servers (local stub resolvers) are returned separately, for use as
+ * a fallback. They are reachable because queries are sent from the host's network namespace.
  */
 export function parseResolvers(text: string): { remote: string[]; loopback: string[] } {
   const remote: string[] = [];
@@ -96,8 +99,8 @@ async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
     const { remote, loopback } = parseResolvers(text);
     if (remote.length > 0) return resolversAt(remote);
     stubs.push(...loopback);
-    // Use a loopback resolver other than the systemd-resolved stub directly, because it may serve names that the
-    // upstream servers do not know.
+    // If the host has its own loopback resolver (not the systemd-resolved stub), stop searching and use it. It may know
+    // names that the upstream servers do not.
     if (loopback.some((address) => !RESOLVED_STUBS.has(address))) break;
   }
   return resolversAt(stubs);
@@ -145,7 +148,7 @@ export function startUpstream(
           waiting.delete(id);
           waiter.resolve(bytes);
         },
-        // For example "connection refused", when no server listens at that address.
+        // A socket error is typically "connection refused", when no server listens at that address.
         error: () => {
           const open = sockets.get(key);
           drop();

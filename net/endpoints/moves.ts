@@ -1,7 +1,7 @@
 /**
- * Tracks IP address changes that nodes report directly, before the managers know of them. A node's reported address
- * overrides its old address in updates from the managers, until the managers send an address that differs from the old
- * one.
+ * Tracks IP address changes that nodes report directly to each other, before the managers know of them. While the
+ * managers still send a node's old address, it is replaced with the reported one. The override ends when the managers
+ * send any other address.
  */
 import type { AssignmentItem, Peer } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -12,11 +12,14 @@ export type AddressChange = { nodeId: NodeId; dataPathAddr: string };
 export type AddressOverrides = {
   /** Records a node's reported address and returns the items to update in the endpoint table, if any. */
   record(table: MeshTable, move: AddressChange): AssignmentItem[];
-  /** Replaces outdated peer addresses in a change from the managers with the reported addresses. */
+  /**
+   * Takes a change from the managers and replaces its outdated peer addresses with the addresses that the peers
+   * reported directly.
+   */
   correct<T extends AssignmentsChange>(change: T): T;
   /**
-   * Drops the overrides of all nodes except this node. Returns the endpoint table updates that restore the addresses
-   * sent by the managers.
+   * Drops the address overrides of all other nodes. Returns the endpoint table updates that restore the addresses sent
+   * by the managers.
    */
   clear(table: MeshTable, selfId: NodeId | undefined): AssignmentItem[];
 };

@@ -33,8 +33,8 @@ type Slot = { kind: "slot"; service: ServiceRecord; group: TaskGroup; slot: stri
 type Owner = Source | Slot;
 
 /**
- * Looks up a name on the networks, in order. Prefers the first network on which the name belongs to the client's
- * `stack`, and otherwise uses the first network that has the name.
+ * Looks up a name on the given networks, in order. Uses the first network on which the name belongs to the client's
+ * `stack`. If there is none, uses the first network that has the name.
  */
 export function findNameOn(
   networks: readonly NetworkNames[],

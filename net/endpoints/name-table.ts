@@ -74,7 +74,7 @@ export type ServiceRecord = {
   /** The networks on which the service's names resolve: those where it has a virtual IP, an alias or a task. */
   networkIds: NetworkId[];
 };
-/** The tasks of one service: `tasks.<service>`. */
+/** The tasks of one service, which the DNS name `tasks.<service>` resolves to. */
 export type TaskGroup = {
   kind: "tasks";
   serviceId: ServiceId;
@@ -111,7 +111,10 @@ export type NetworkNames = {
 
 export type NameTable = {
   networks: Map<NetworkId, NetworkNames>;
-  /** The networks whose own details have arrived from the managers, in the order in which DNS lookups search them. */
+  /**
+   * The networks in the order in which DNS lookups search them. A network is listed only once its name and subnet are
+   * known.
+   */
   ordered: NetworkNames[];
   endpoints: Map<string, EndpointRecord>;
   services: Map<string, ServiceRecord>;

@@ -1,6 +1,7 @@
 /**
- * Tracks the task readiness that nodes report directly to each other while no manager is reachable. A report overrides
- * the readiness last sent by the managers, until the managers update the same task or this node reconnects to them.
+ * Tracks task readiness while no manager is reachable. Nodes then report their ready tasks directly to each other. A
+ * report overrides the readiness last sent by the managers. The override ends when the managers update that task, or
+ * when this node reconnects to them.
  */
 import type { AssignmentItem, EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -21,24 +22,30 @@ export type ReadinessReport = {
 };
 
 export type ReadinessOverrides = {
-  /** Records a node's report of its ready tasks, and returns the items to update in the endpoint table. */
+  /**
+   * Records a node's report of which of its tasks are ready. Returns the entries that must be updated in the endpoint
+   * table.
+   */
   record(table: MeshTable, word: ReadinessReport): AssignmentItem[];
-  /** Discards the reported readiness of the tasks that this update from the managers covers. */
+  /**
+   * Handles an update from the managers. For the tasks in the update, discards the readiness that nodes reported
+   * directly.
+   */
   onAssignments(change: AssignmentsChange): void;
   /**
-   * Drops all reported readiness. Returns the endpoint table updates that restore the readiness last sent by the
-   * managers.
+   * Drops all task readiness that nodes have reported directly. Returns the endpoint table updates that revert each
+   * task to the readiness that the managers last sent.
    */
   clear(): AssignmentItem[];
 };
 
-/** Creates an empty store for the task readiness that nodes report to each other. */
+/** Creates an empty store for task readiness reports that come directly from other nodes. */
 export function createReadinessOverrides(): ReadinessOverrides {
-  /** For each task endpoint whose readiness is overridden, the original entry from the managers, by endpoint key. */
+  /** The managers' original entries for the task endpoints whose readiness is overridden, by endpoint key. */
   const managers = new Map<string, EndpointEntry>();
   /**
-   * Each node's last reported tasks, and whether the node is unreachable (`isSilent`). A node's entry is removed when
-   * the managers update one of its tasks.
+   * Each node's latest report of its tasks, and whether the node is unreachable (`isSilent`). A node's entry is removed
+   * when the managers send an update for one of its tasks.
    */
   const words = new Map<
     NodeId,
@@ -68,8 +75,8 @@ export function createReadinessOverrides(): ReadinessOverrides {
       const put: AssignmentItem[] = [];
       for (const { key, endpoint, isReady } of found) {
         const { isSilent, awaiting } = words.get(endpoint.nodeId) ?? {};
-        // Stop using the tasks of an unreachable node only if the service has ready tasks on a reachable node. The node
-        // may be healthy, with just its health checks blocked by a firewall.
+        // Keep using an unreachable node's tasks unless the service has ready tasks on a reachable node. The node may
+        // in fact be healthy, because a firewall may be blocking only the health checks between nodes.
         const mayServe = isReady && !(isSilent && served.has(endpoint.serviceId));
         const { isAwaitingPorts: wasAwaiting = false, ...rest } = endpoint;
         const isAwaiting = !isSilent && awaiting?.has(endpoint.taskId) === true;

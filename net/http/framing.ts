@@ -11,8 +11,9 @@
 import { unreachable } from "../../core/assert.ts";
 
 /**
- * Maximum size of a request or status line plus headers, the same as in Go's HTTP server and so the engine. It must be
- * large: `docker service ps $(docker service ls -q)` puts every service ID in one request line.
+ * The maximum size of a request or status line plus headers. Docker Engine has the same limit, from Go's HTTP server.
+ * The limit must be large, because `docker service ps $(docker service ls -q)` puts every service ID in one request
+ * line.
  */
 export const HEAD_BYTES_MAX = 1024 * 1024 + 4_096;
 

@@ -37,8 +37,8 @@ const TARGET_MAC_OPTION = 2;
 /** Receivers require the maximum hop limit, which proves that no router forwarded the packet. */
 const HOP_LIMIT = 255;
 /**
- * The maximum number of addresses announced per update. For further addresses, containers recover when their neighbour
- * cache entries expire.
+ * The maximum number of addresses announced per update. Containers learn about any remaining addresses when their
+ * neighbour cache entries expire.
  */
 const ANNOUNCEMENTS_MAX = 1_024;
 /**

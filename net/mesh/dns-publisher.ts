@@ -8,13 +8,13 @@ import type { NameChange, NameItem } from "../endpoints/name-table.ts";
 
 export type DnsPublisher = {
   /**
-   * Sends a name change to the DNS thread. Service entries are withheld until `balanced` confirms their load-balancing
-   * rules.
+   * Sends a name change to the DNS thread. A service's names are withheld until the caller confirms, by calling
+   * `balanced`, that its load-balancing rules are installed.
    */
   change(change: NameChange): void;
   /**
-   * Returns the services whose DNS names are still withheld. Call this before updating the kernel's load-balancing
-   * rules, and pass the result to `balanced` afterwards.
+   * Returns the services whose DNS names are not published yet, because their load-balancing rules are missing. Call
+   * this before updating those rules, and pass the result to `balanced` afterwards.
    */
   waiting(): NameItem[];
   balanced(items: readonly NameItem[]): void;

@@ -59,11 +59,14 @@ const DELETIONS_AT_ONCE = 64;
 /** While reading a conntrack dump, yield to the event loop after this many datagrams. Each has up to 32 KiB. */
 const DATAGRAMS_AT_ONCE = 8;
 
-/** Access to a network namespace's conntrack table. Methods throw `ClusterError` unavailable on failure. */
+/**
+ * Access to a network namespace's conntrack table. On failure, the methods throw a `ClusterError` with code
+ * `unavailable`.
+ */
 export type Flows = {
   /**
-   * Returns up to 65,536 flows whose replies come from one of the addresses. The table is scanned only a few times,
-   * however many addresses there are.
+   * Returns up to 65,536 flows whose replies come from one of the addresses. The number of table scans is small and
+   * does not grow with the number of addresses.
    */
   find(addresses: ReadonlySet<string>): Promise<Flow[]>;
   /** Returns the flows with the given original destinations. Scans all flows of the address family. */

@@ -20,7 +20,10 @@ export type HostWatch = LinkMonitor & {
   isRecheckDue(): boolean;
 };
 
-/** Starts the timer and the link monitor. Tests use `commandPrefix` to enter another network namespace. */
+/**
+ * Starts the timer for periodic checks, and the monitor for network link events. Tests use `commandPrefix` to enter
+ * another network namespace.
+ */
 export function watchHost(options: {
   commandPrefix: string[];
   checkPeriodMs?: number | undefined;

@@ -1,9 +1,9 @@
 /**
- * Applies the desired networking state (the plan) to the kernel and repairs drift: routing, the backend's rules,
- * encryption, sysctls and the host firewall. Objects are created before anything refers to them.
+ * Applies the desired networking state (the plan) to the kernel and repairs drift. This covers routing, the backend's
+ * rules, encryption, sysctls and the host firewall. Objects are created before anything refers to them.
  *
- * The reconciler remembers the plan that it last applied. It forgets that plan while an update is in progress, so after
- * a partial failure the next update reads the kernel's actual state.
+ * The reconciler remembers the plan that it last applied, and clears it at the start of each update. If an update fails
+ * partway, the next update therefore reads the kernel's actual state.
  */
 import type { RunningBackend } from "./backends/running.ts";
 import type { Encryption } from "./encryption/encryption.ts";
@@ -119,8 +119,8 @@ function createFirewallReconciler({
   isOffline: isAlone,
 }: KernelReconcilerDeps) {
   /**
-   * The conditions under which the firewall rules were last written. `isAlone`: no manager was reachable. `isHeard`:
-   * this node listened for NAT tunnel peers.
+   * The conditions under which the firewall rules were last written. `isAlone` is true if no manager was reachable.
+   * `isHeard` is true if this node listened for NAT tunnel connections.
    */
   let made:
     | { hasIpv6: boolean; hasEncryption: boolean; isAlone: boolean; isHeard: boolean }
@@ -153,8 +153,8 @@ function createFirewallReconciler({
       made = wanted;
     },
     /**
-     * Repairs the firewall's accept rules and returns the number of repairs. Returns 0 shortly after a bridge was
-     * created, because Docker is expected to reorder the rules then.
+     * Repairs the firewall's accept rules and returns the number of repairs. Repairs made shortly after a bridge was
+     * created are not counted, because Docker normally reorders the rules then.
      */
     mend: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
       const count = await mend(plan);
@@ -181,7 +181,8 @@ function deviceKey(plan: MeshPlan, interfaces: readonly Interface[]): string {
   const there = interfaces
     .filter((device) => wanted.has(device.name))
     .map((device) => `${device.name}=${device.index}`);
-  // Also change the key when the cluster's first IPv6 network appears, because the IPv6 sysctls must be applied then.
+  // Include "ipv6" so that the result also changes when the cluster gets its first IPv6 network. The IPv6 sysctls must
+  // be applied at that point.
   return [...there, ...(plan.ipv6 ? ["ipv6"] : [])].sort().join(" ");
 }
 

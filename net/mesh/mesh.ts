@@ -97,8 +97,8 @@ export type Mesh = {
   /** Records a new address that a node reports for itself. */
   moved(move: AddressChange): void;
   /**
-   * Signals that the managers are reachable again, so their data takes precedence over the task readiness and addresses
-   * that peers reported directly.
+   * Signals that the managers are reachable again. Their data then overrides the task readiness and addresses that
+   * peers reported directly.
    */
   managersBack(): void;
   networksPresent(networkIds: string[]): void;
@@ -106,7 +106,7 @@ export type Mesh = {
   /**
    * Returns the number of connections that this node has load-balanced per service since the agent started. The
    * kernel's counters are read at most once a second.
-   * @throws {ClusterError} unavailable when the kernel cannot be read.
+   * @throws {ClusterError} with code `unavailable` if the counters cannot be read.
    */
   connections(): Promise<NamedConnectionCount[]>;
   /** Resolves when no change is pending and no reconciliation is running. */
@@ -115,7 +115,8 @@ export type Mesh = {
   check(): Promise<void>;
   /**
    * Switches to another backend. Its rules are installed before the old backend's rules are removed.
-   * @throws {ClusterError} unavailable if the kernel does not support it. Nothing is changed in that case.
+   * @throws {ClusterError} with code `unavailable` if the kernel does not support the backend. Nothing is changed in
+   * that case.
    */
   switchBackend(name: "auto" | BackendName): Promise<void>;
   wipe(): Promise<void>;
@@ -123,8 +124,8 @@ export type Mesh = {
 };
 
 /**
- * Starts overlay networking on this node, from the endpoint table saved on disk if there is one.
- * @throws {ClusterError} unavailable if the host lacks a required command or kernel feature.
+ * Starts overlay networking on this node. Uses the endpoint table saved on disk, if there is one.
+ * @throws {ClusterError} with code `unavailable` if the host lacks a required command or kernel feature.
  */
 export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const { dns, notify, commandPrefix = [], namespacePath } = options;
@@ -139,8 +140,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
 
   const report = createReport(notify);
   const rounds = createRounds((): Promise<void> => reconciler.apply(), report.fail);
-  // Wait for the DNS thread before each save. It loads the same file at startup and afterwards receives only
-  // differences, so the file must not be overwritten before it has been read.
+  // Wait for the DNS thread before each save of the endpoint table. That thread loads the saved file at startup, and
+  // then receives only changes relative to it. The file must therefore not be overwritten until the thread has read it.
   const file = createTableSaver(options.dir, table, () => dns?.settled(), report.fail);
   const kernel = createKernelReconciler({
     routing,
@@ -209,8 +210,8 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       const change = offline.fromManagers(given);
       if (reconciler.received(change)) rounds.change();
       const hasChanged = take(change);
-      // If nothing changed and no work is pending, the kernel is already up to date, so acknowledge the update's
-      // sequence number (`mark`) immediately.
+      // Acknowledge the update's sequence number (`mark`) immediately if nothing changed and no work is pending. The
+      // kernel is then already up to date.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
         reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
@@ -310,8 +311,8 @@ function createEncryptionReporter(
       const text = JSON.stringify(now);
       if (text !== told) onChange?.(now);
       told = text;
-      // IPsec changes may have been postponed until a backoff ends, or until peers have received this node's new key
-      // generation.
+      // Schedule a retry for postponed IPsec changes. They may be waiting for a backoff to end, or for peers to receive
+      // this node's new keys.
       const waitMs = encryption.nextRoundInMs();
       clearTimeout(timer);
       if (waitMs !== undefined) timer = setTimeout(startRound, waitMs);

@@ -42,8 +42,8 @@ export function createOfflineUpdates(
   return {
     isOffline: () => isOffline,
     /**
-     * Processes an update from the managers. Returns it with outdated peer addresses replaced by the newer addresses
-     * that the peers reported directly.
+     * Processes an update from the managers and returns a corrected copy. If a peer has directly reported a newer
+     * address, that address replaces the outdated one.
      */
     fromManagers: <Change extends AssignmentsChange>(given: Change): Change => {
       const change = moves.correct(given);

@@ -36,8 +36,8 @@ export type MeshInput =
       mark?: number;
     }
   /**
-   * Notification with the ready tasks that a node reports while no manager is reachable. `nodeId` defaults to this
-   * node.
+   * Lists a node's ready tasks, which nodes report to each other while no manager is reachable. `nodeId` defaults to
+   * this node.
    */
   | ({ type: "serving"; nodeId?: string } & Omit<ReadinessReport, "nodeId">)
   /** Notification that a node reports a different underlay address than the managers have. */
@@ -50,8 +50,8 @@ export type MeshInput =
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
   /**
-   * Switches backends without interrupting traffic. Replies `ready` with the active backend, or fails with unavailable
-   * and changes nothing if the kernel does not support it.
+   * Switches the packet filtering backend without interrupting traffic. The reply is `ready`, with the active backend.
+   * If the kernel does not support the new backend, nothing changes and the reply is an `unavailable` error.
    */
   | { type: "switch"; backend: "auto" | BackendName }
   | { type: "status" }

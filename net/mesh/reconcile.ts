@@ -24,8 +24,8 @@ import type { StaleFlows } from "./stale-flows.ts";
 
 const UNDERLAY_MTU_DEFAULT = 1_500;
 /**
- * The kinds of repaired object that perform NAT. While they were missing, packets passed without NAT and left wrong
- * conntrack entries, which must be deleted.
+ * The kinds of kernel object that perform NAT. If such an object had to be repaired, packets have bypassed NAT and left
+ * wrong conntrack entries. Those entries must be deleted.
  */
 const TRANSLATING = ["nft-table", "iptables-chains", "ipvs"] as const;
 
@@ -52,11 +52,14 @@ export type Reconciler = {
   apply(): Promise<void>;
   check(): Promise<void>;
   /**
-   * Records the sequence number (`mark`) of an update from the managers. Returns true if the update requires a
-   * reconciliation even if it leaves the endpoint table unchanged.
+   * Records the sequence number (`mark`) of an update from the managers. Returns true if the update needs a
+   * reconciliation regardless of whether it changed the endpoint table.
    */
   received(change: { isComplete: boolean; mark?: number }): boolean;
-  /** Sends the `applied` notification for this sequence number once DNS has caught up. */
+  /**
+   * Sends the `applied` notification for the update with sequence number `mark`, once the DNS thread has applied that
+   * update.
+   */
   reportApplied(mark: number): void;
   /** Sets the overlay networks that exist in the local Docker Engine. */
   setPresentNetworks(networkIds: string[]): void;
@@ -95,8 +98,8 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     knownLegs = plan.legs;
   };
   /**
-   * The state of the one-time cleanup of stale conntrack entries. It becomes due when the first complete update from
-   * the managers arrives.
+   * The state of the one-time cleanup of stale conntrack entries. The cleanup is due once the managers have sent their
+   * first complete update.
    */
   let sweep: "waits" | "due" | "done" = "waits";
   const sweepFlows = async (plan: MeshPlan) => {

@@ -9,8 +9,8 @@ const DEBOUNCE_MS_MAX = 200;
 
 export type Rounds = {
   /**
-   * Queues a reconciliation and resolves after it has run. If one with the same name is already waiting, no second one
-   * is queued.
+   * Queues a reconciliation and resolves after it has run. If a reconciliation with the same name is already queued, it
+   * is not queued again.
    */
   add(name: string, round: () => Promise<void>): Promise<void>;
   /** Schedules a debounced reconciliation after a change. */

@@ -42,20 +42,21 @@ import type { MeshPlan } from "./plan/plan.ts";
 export type Routing = {
   interfaces(): Promise<Interface[]>;
   /**
-   * Reads the routing state from the kernel. IPv6 is included if `hasIpv6` is set or an earlier agent process left IPv6
-   * addresses.
-   * @throws {ClusterError} unavailable if the state cannot be read.
+   * Reads the routing state from the kernel. IPv6 is included if `hasIpv6` is set, or if an earlier agent process left
+   * IPv6 addresses behind.
+   * @throws {ClusterError} with code `unavailable` if the state cannot be read.
    */
   observe(hasIpv6: boolean): Promise<RoutingState>;
   /**
-   * Turns the kernel's routing state (`found`) into the desired state (`plan`): adds objects, calls `filter` to update
-   * the filter rules, then removes obsolete objects.
-   * @throws {ClusterError} unavailable with the first error, after attempting all commands.
+   * Changes the kernel's routing state from `found` to the desired state `plan`. It first adds the missing objects,
+   * then calls `filter` to update the filter rules, and finally removes obsolete objects.
+   * @throws {ClusterError} with code `unavailable` if a command fails. All commands are attempted, and the first error
+   * is reported.
    */
   apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<DriftCounts>;
   /**
-   * Sets the sysctls and bridge flags that differ from the desired values. Returns how many of them had been set before
-   * and were since changed by other software.
+   * Sets the sysctls and bridge flags that differ from the desired values. Returns the number of values that shoal had
+   * set earlier and other software has since changed.
    */
   repairSysctls(plan: MeshPlan, interfaces: Interface[]): Promise<number>;
   /**
@@ -79,7 +80,7 @@ const HARMLESS =
 
 /** Creates the routing layer. `run` executes ip, bridge, sysctl and iptables. */
 export function kernelRouting(run: RunCommand): Routing {
-  /** The interface index of each device whose sysctls have been written. */
+  /** The devices whose sysctls have already been written, with their interface indexes. */
   const settled = new Map<string, number>();
   /** The interface indexes of the bridge ports known to have hairpin mode. */
   let hairpinned = new Set<number>();
@@ -95,7 +96,7 @@ export function kernelRouting(run: RunCommand): Routing {
       table: "filter",
       plan: (listing) =>
         isWanted ? planFirewall6(listing, backendRules) : planFirewall6Removal(listing),
-      // A host without ip6tables has no IPv6 firewall to open.
+      // Optional, because a host without ip6tables has no IPv6 firewall that could block traffic.
       isOptional: true,
     });
     hasFirewall6 = isWanted;

@@ -27,7 +27,7 @@ export type SharedChainsEdit = {
 /**
  * Repeatedly lists the table and runs the commands that `edit.plan` returns, until it returns none. Returns the number
  * of commands that took effect.
- * @throws {ClusterError} unavailable when the table cannot be listed or the last transaction failed.
+ * @throws {ClusterError} with code `unavailable` if the table cannot be listed or the last transaction failed.
  */
 export async function editSharedChains(run: RunCommand, edit: SharedChainsEdit): Promise<number> {
   const { tool, table } = edit;

@@ -18,7 +18,10 @@ import { differenceOf } from "./plan/lists.ts";
 import { PROTOCOL_NUMBERS } from "./plan/names.ts";
 import type { Family, FilterPlan, MeshPlan } from "./plan/plan.ts";
 
-/** The maximum number of addresses queued for cleanup. Entries of further addresses are left to expire. */
+/**
+ * The maximum number of addresses queued for conntrack cleanup. Beyond this limit, conntrack entries are left to
+ * expire.
+ */
 const PENDING_ADDRESSES_MAX = 4_096;
 
 export type StaleFlows = {
@@ -35,8 +38,8 @@ export type StaleFlows = {
   /** Call after repairing NAT rules, to delete the UDP flows that started while the rules were missing. */
   rulesRepaired(plan: MeshPlan, interfaces: readonly Interface[]): void;
   /**
-   * Deletes conntrack entries that lead to overlay addresses that no task has. An earlier agent process may have exited
-   * before deleting them.
+   * Deletes conntrack entries that point to an overlay address that no longer belongs to a task. Such entries remain if
+   * an earlier agent process exited before deleting them.
    */
   sweep(plan: MeshPlan): Promise<void>;
   isBusy(): boolean;
@@ -53,13 +56,13 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
    */
   const reopened: FlowQuery[] = [];
   /**
-   * Pending conntrack queries for UDP flows that started while the NAT rules were missing and must be deleted. Each
-   * repair of the rules replaces this list.
+   * Pending conntrack queries that find stale UDP flows to delete. These flows started while the NAT rules were
+   * missing. The list is replaced each time the rules are repaired.
    */
   let afterMend: FlowQuery[] = [];
   /**
-   * Pending conntrack queries for flows through ports that were unpublished or moved to another service. `wayTo`
-   * classifies a flow's target: a reachable task, an unreachable task (`lost`), or not a task (`others`).
+   * Pending conntrack queries for ports that were unpublished or moved to another service. `wayTo` classifies a flow's
+   * destination: `task` is a reachable task, `lost` is an unreachable task, and `others` is anything else.
    */
   const closed: { asked: FlowQuery; wayTo(address: string): "task" | "lost" | "others" }[] = [];
   let knownLegs: MeshPlan["legs"] = [];
@@ -85,8 +88,8 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
     for (const asked of wanted) await flows.delete(await flows.findByDestination(asked));
     for (const { asked, wayTo } of closed.splice(0)) {
       const left = await flows.findByDestination(asked);
-      // Keep a TCP connection while its task is still reachable, since it closes when the task stops. Always delete UDP
-      // flows to tasks, because they would never expire while the client keeps sending.
+      // Delete a TCP flow only if its task is unreachable. Otherwise the connection closes by itself when the task
+      // stops. Always delete UDP flows to tasks, because they never expire while the client keeps sending.
       const isDone = (flow: Flow) => {
         const way = wayTo(flowSource(flow));
         return way === "lost" || (way === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
@@ -112,9 +115,9 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
   };
 
   /**
-   * For local tasks that are no longer ready, queues the conntrack entries of closed connections for deletion. When the
-   * container exits, Docker deletes any remaining entries with a method that can hit other tasks' live connections (see
-   * flows.ts), so as few as possible should remain.
+   * When a local task stops being ready, queues the conntrack entries of its closed connections for deletion. As few
+   * entries as possible should remain when the container exits. Docker deletes the remaining ones, and its method can
+   * also break other tasks' live connections (see flows.ts).
    */
   const noteReady = ({ ready }: MeshPlan) => {
     const [gone] = differenceOf(ownReady, ready);
@@ -192,8 +195,8 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
 
 type Published = {
   /**
-   * The list of published ports from which the other fields were computed. The same array object is reused while the
-   * ports are unchanged, so an identity check detects changes.
+   * The published ports from which the other fields were computed. The array is replaced only when the ports change, so
+   * `===` detects a change.
    */
   ports: FilterPlan["ports"];
   serviceOf: ReadonlyMap<string, string>;

@@ -51,8 +51,8 @@ const HELLO = SIGNATURE_LABELS.natTunnelHello;
 const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
 const MESSAGE_BYTES_MAX = 8_192;
 /**
- * A dummy cookie that pads the first handshake message (`ask`) to the length of its reply, so that the listener cannot
- * be used for traffic amplification.
+ * A dummy cookie that pads the first handshake message (`ask`) to the length of its reply. This prevents traffic
+ * amplification attacks through the listener.
  */
 const NO_PROOF = "0".repeat(COOKIE_LENGTH);
 

@@ -54,7 +54,7 @@ export type TunnelHostOptions = {
 
 /**
  * Sets up the tun device and binds the UDP socket.
- * @throws {ClusterError} unavailable if the kernel lacks tun or the port is in use.
+ * @throws {ClusterError} with code `unavailable` if the kernel lacks tun or the port is in use.
  */
 export async function openTunnelHost(options: TunnelHostOptions): Promise<TunnelHost> {
   await prepareDevice(options);
@@ -178,8 +178,8 @@ function openTun(c: Libc): number {
 }
 
 /**
- * Queries the tun device with an ioctl. `os.networkInterfaces` omits a device until the kernel notices its carrier, up
- * to a second after it is opened.
+ * Queries the tun device with an ioctl. `os.networkInterfaces` cannot be used, because it omits a newly opened device
+ * for up to a second, until the kernel detects its carrier.
  */
 function queryDevice(c: Libc, socket: number, question: number): Buffer | undefined {
   const request = Buffer.alloc(40);

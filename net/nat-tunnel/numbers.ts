@@ -18,7 +18,7 @@ export type SessionRegistry<Held> = {
   choose(): number;
   add(one: Held): void;
   delete(one: Held): void;
-  /** Returns the sessions that have this number. Sessions whose remote UDP address equals `place` come first. */
+  /** Returns the sessions that use this session number. Those whose remote UDP address is `place` come first. */
   having(number: number, place: Buffer): readonly Held[];
   all(): Held[];
 };

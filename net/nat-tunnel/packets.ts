@@ -36,8 +36,9 @@ export function innerPacket(
 }
 
 /**
- * Returns a function that wraps a packet from the node with index `from` in VXLAN headers, for delivery to this host's
- * VXLAN device. That function writes to `into` and returns the length, or 0 if the packet is not IP or does not fit.
+ * Returns a function that adds VXLAN headers to a packet, so that this host's VXLAN device accepts it. `from` is the
+ * index of the sending node. The function writes the result to `into` and returns its length. It returns 0 if the
+ * packet is not IP or does not fit.
  */
 export function outerWriter(host: { from: number; address: string; port: number }) {
   const head = Buffer.alloc(HEAD_BYTES);

@@ -142,8 +142,8 @@ function receive(
   const { packet, isNewest } = opened;
   const { peer } = session;
   session.receivedMs = state.deps.nowMs();
-  // Follow the address changes of a peer behind NAT (a peer without a fixed `place`). Use only the newest packet for
-  // this, because a reordered packet may come from the old address.
+  // Track the address changes of a peer behind NAT, which has no fixed address (`place`). Use only the newest packet,
+  // because a reordered packet may come from the old address.
   if (isNewest && !peer.place && !session.place.equals(from)) session.place = Buffer.from(from);
   if (peer.pending === session) activateSession(state, session);
   if (packet.length > 0) routePacket(state, peer, packet);

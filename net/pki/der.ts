@@ -22,8 +22,8 @@ export type DerElement = { tag: number; fullStart: number; start: number; end: n
 const LENGTH_BYTES_MAX = 4;
 
 /**
- * Reads the element at `offset`.
- * @throws {ClusterError} invalid-argument if it is truncated or malformed.
+ * Reads the DER element at `offset`.
+ * @throws {ClusterError} with code `invalid-argument` if the element is truncated or malformed.
  */
 export function readDerElement(bytes: Uint8Array, offset: number): DerElement {
   const fail = () =>

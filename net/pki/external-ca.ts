@@ -53,7 +53,8 @@ export type ExternalCaOptions = {
 
 /**
  * Requests a node certificate and returns it in canonical PEM.
- * @throws {ClusterError} unavailable with the error for each URL, or invalid-argument if the CSR is invalid.
+ * @throws {ClusterError} with code `unavailable` if no URL returns a certificate. The message lists each URL's error.
+ * @throws {ClusterError} with code `invalid-argument` if the CSR is invalid.
  */
 export async function signExternally(options: ExternalCaOptions): Promise<string> {
   const { urls, request, attemptTimeoutMs = ATTEMPT_TIMEOUT_MS } = options;
@@ -142,7 +143,10 @@ async function readBounded(response: Response): Promise<string> {
   return Buffer.concat(chunks).toString();
 }
 
-/** Verifies that the certificate matches the request and returns it in canonical PEM. Throws the reason otherwise. */
+/**
+ * Verifies that the certificate matches the request, and returns it in canonical PEM. Throws an error that describes
+ * any mismatch.
+ */
 function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): string {
   const { request, rootPem, nowMs } = options;
   const [der] = decodeCertificates(pem);

@@ -3,10 +3,11 @@ import type { UnixMs } from "../../core/ids.ts";
 /**
  * A node's certificate, private key and trusted CA certificates, in PEM.
  *
- * `clock` is the known error of the host's clock, which is corrected when validating peers' certificates. It is absent
- * if the clock is right.
- * `heardAtMs` is the time of the last contact with a manager, and is set only while no manager is reachable.
- * Certificates cannot be renewed during an outage, so peer certificates that were valid at that time remain accepted
+ * `clock` is the known error of the host's clock, or absent if the clock is right. Certificate validation corrects for
+ * this error.
+ *
+ * `heardAtMs` is the time of the last contact with a manager. It is set only while no manager is reachable. Peer
+ * certificates that were valid at that time are still accepted, because they cannot be renewed without a manager
  * (agent/node/offline/last-contact.ts).
  */
 export type TlsIdentity = {

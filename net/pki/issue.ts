@@ -82,9 +82,9 @@ export async function createRootCa(
 }
 
 /**
- * Validates a user-supplied root: one self-signed P-256 CA certificate and its key. The key is empty if an external CA
+ * Validates a user-supplied root CA: one self-signed P-256 certificate and its key. The key is empty if an external CA
  * holds it.
- * @throws {ClusterError} invalid-argument with the reason.
+ * @throws {ClusterError} with code `invalid-argument` if the root CA is invalid.
  */
 export function readRootCa(given: {
   certificatePem: string;
@@ -150,10 +150,10 @@ export async function createKeyAndCsr(): Promise<{ keyPem: string; csrPem: strin
 }
 
 /**
- * Issues a node certificate. Only the public key is taken from the request, after verifying its signature. `sans` lists
+ * Issues a node certificate. It verifies the request's signature and uses only the request's public key. `sans` lists
  * host names and IP addresses to include in addition to the node ID.
- * @throws {ClusterError} invalid-argument if the request is malformed, badly signed or not P-256, or if the lifetime is
- * less than an hour.
+ * @throws {ClusterError} with code `invalid-argument` if the request is malformed, badly signed or not P-256, or if the
+ * lifetime is less than an hour.
  */
 export async function issueCertificate(options: {
   ca: CertificateAuthority;
@@ -308,8 +308,8 @@ async function signLeaf(leaf: {
 }
 
 /**
- * Verifies a request's self-signature and returns its public key (SPKI, DER).
- * @throws {ClusterError} invalid-argument if the request is malformed, badly signed or not P-256.
+ * Verifies a certificate request's self-signature and returns its public key (SPKI, DER).
+ * @throws {ClusterError} with code `invalid-argument` if the request is malformed, badly signed or not P-256.
  */
 export async function readCsrKey(csrPem: string): Promise<Uint8Array> {
   const fail = (why: string, cause?: unknown) =>

@@ -29,7 +29,8 @@ export function makeJoinToken(caCertificatePem: string, random: Random): string 
 
 /**
  * Parses a join token.
- * @throws {ClusterError} invalid-argument, `invalid join token: …`, with the reason.
+ * @throws {ClusterError} with code `invalid-argument` if the token is malformed. The message is `invalid join token:
+ * <reason>`.
  */
 export function parseJoinToken(text: string): JoinToken {
   const fail = (why: string) =>

@@ -17,7 +17,7 @@ export function encodePem(label: string, der: Uint8Array): string {
 
 /**
  * Decodes the certificates in a PEM text to DER, in order.
- * @throws {ClusterError} invalid-argument if there is none.
+ * @throws {ClusterError} with code `invalid-argument` if the text contains no certificate.
  */
 export function decodeCertificates(pem: string): Uint8Array[] {
   const pattern = /-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----/g;

@@ -7,7 +7,7 @@ import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 /** The length of a cookie in hex digits. */
 export const COOKIE_LENGTH = 32;
 /**
- * The length of a cookie period. A cookie is valid in the period in which it was created and in the next, so for 30 to
+ * Cookies rotate at this interval. A cookie is accepted in the current and the next interval, so it is valid for 30 to
  * 60 s.
  */
 const PERIOD_MS = 30_000;

@@ -1,7 +1,7 @@
 /**
- * A fast path for reading the certificate requests that shoal's nodes create (`createKeyAndCsr`). It takes about 0.1
- * ms, compared with 1 ms for @peculiar/x509. Requests in any other form, or with a bad signature, are left to that
- * library.
+ * A fast parser for the certificate requests that shoal's own nodes create (`createKeyAndCsr`). It takes about 0.1 ms,
+ * compared with 1 ms for @peculiar/x509. That library still handles requests that have a different form or a bad
+ * signature.
  */
 import { createPublicKey, type KeyObject, verify } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
@@ -16,8 +16,8 @@ const KEY_HEAD = Buffer.from("3059301306072a8648ce3d020106082a8648ce3d0301070342
 const KEY_BYTES = KEY_HEAD.length + 64;
 
 /**
- * Verifies the request's self-signature and returns its public key (SPKI, DER). Returns undefined if the signature is
- * wrong or the request has another form.
+ * Verifies a certificate request's self-signature and returns its public key (SPKI, DER). Returns undefined if the
+ * signature is wrong, or if the request is not in the exact form that shoal's nodes create.
  */
 export function readOwnRequest(csrPem: string): Uint8Array | undefined {
   const text = PEM.exec(csrPem)?.[1];
@@ -36,7 +36,10 @@ export function readOwnRequest(csrPem: string): Uint8Array | undefined {
   return verify("sha256", body, key, signature) ? Uint8Array.from(spki) : undefined;
 }
 
-/** Splits a request into the signed body, public key and signature. Returns undefined if it is not in shoal's form. */
+/**
+ * Splits a certificate signing request into the signed body, public key and signature. Returns undefined if the request
+ * does not have the format that shoal generates.
+ */
 function partsOf(bytes: Buffer): { body: Buffer; spki: Buffer; signature: Buffer } | undefined {
   const whole = ({ fullStart, end }: DerElement) => bytes.subarray(fullStart, end);
   try {

@@ -20,7 +20,10 @@ export type CertificateIdentity = {
   notAfterMs: UnixMs;
 };
 
-/** @throws {ClusterError} invalid-argument when the text holds no readable certificate. */
+/**
+ * Parses a PEM certificate.
+ * @throws {ClusterError} with code `invalid-argument` if the text holds no readable certificate.
+ */
 export function parseCertificate(pem: string): X509Certificate {
   const [der] = decodeCertificates(pem);
   try {
@@ -57,7 +60,7 @@ export function identityOf(certificate: X509Certificate): CertificateIdentity | 
 
 /**
  * Returns the node identity in a PEM certificate.
- * @throws {ClusterError} invalid-argument if it is not a node certificate.
+ * @throws {ClusterError} with code `invalid-argument` if it is not a node certificate.
  */
 export function readCertificate(certificatePem: string): CertificateIdentity {
   const certificate = parseCertificate(certificatePem);
@@ -112,7 +115,8 @@ export function isSignedBy(
 /**
  * Verifies a newly issued certificate before the node starts using it. With an invalid certificate, the node would lose
  * its connections and could not request a replacement.
- * @throws {ClusterError} failed-precondition if the CAs did not sign it or it does not match the key.
+ * @throws {ClusterError} with code `failed-precondition` if the CAs did not sign the certificate or it does not match
+ * the key.
  */
 export function checkNewCertificate({
   certificatePem,

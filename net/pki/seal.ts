@@ -24,7 +24,7 @@ export function sealBytes(key: Uint8Array, context: string, plain: Uint8Array): 
 
 /**
  * Decrypts the output of `sealBytes`.
- * @throws {ClusterError} internal if the data is corrupt, or the key or context is wrong.
+ * @throws {ClusterError} with code `internal` if the data is corrupt, or the key or context is wrong.
  */
 export function openSealed(key: Uint8Array, context: string, sealed: string): Uint8Array {
   const bytes = Buffer.from(sealed, "base64");

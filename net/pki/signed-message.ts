@@ -35,8 +35,8 @@ export function signMessage(purpose: string, word: object, tls: TlsIdentity): Si
 }
 
 /**
- * Verifies a signed message and returns its content, the signer's node ID and the start of its certificate's validity.
- * Returns undefined if no node of this cluster signed it, or if it does not match `shape`.
+ * Verifies a signed message. Returns its content, the signer's node ID and the start date of the signer's certificate.
+ * Returns undefined if the signer is not a node of this cluster, or if the content does not match `shape`.
  */
 export function verifySignedMessage<T>(
   purpose: string,

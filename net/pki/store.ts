@@ -44,7 +44,8 @@ export function pkiPaths(dataDir: string) {
 
 /**
  * Loads the node's identity. Returns undefined if the node has no certificate.
- * @throws {ClusterError} failed-precondition if files are missing or the key does not match the certificate.
+ * @throws {ClusterError} with code `failed-precondition` if files are missing or the key does not match the
+ * certificate.
  */
 export function loadPki(dataDir: string, files = CLEAR_FILES): TlsIdentity | undefined {
   const paths = pkiPaths(dataDir);

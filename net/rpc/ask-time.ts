@@ -1,7 +1,7 @@
 /**
- * Gets a trustworthy time from the cluster's CA. The node generates a key and asks a manager for a certificate for it.
- * The certificate's start date reveals the CA's current time, and the certificate is then discarded. The manager need
- * not be trusted: an impostor with an old node key cannot produce the CA's signature.
+ * Gets a trustworthy time from the cluster's CA. The node asks a manager to issue a certificate for a throwaway key,
+ * and reads the CA's current time from the certificate's start date. The certificate is then discarded. The manager
+ * need not be trusted, because an impostor with an old node key cannot forge the CA's signature.
  */
 import { X509Certificate } from "node:crypto";
 import { ClusterError } from "../../core/errors.ts";
@@ -12,14 +12,15 @@ import { checkNewCertificate, readCertificate } from "../pki/read.ts";
 import { connectRpc } from "./client.ts";
 
 /**
- * The time range in which the CA signed a certificate. The built-in CA backdates certificates by an hour, so it signed
- * exactly at `untilMs`. An external CA backdates by less, so it may have signed earlier.
+ * The time range in which the CA signed a certificate. The built-in CA backdates certificates by exactly an hour, so
+ * its signing time is `untilMs`. An external CA backdates by less, so its signing time may be earlier.
  */
 export type ProvenTime = { fromMs: UnixMs; untilMs: UnixMs };
 
 /**
  * Asks the manager at `addr` for proof of the current time.
- * @throws {ClusterError} the errors of connectRpc and of the manager; unauthenticated if the proof is invalid.
+ * @throws {ClusterError} with code `unauthenticated` if the proof is invalid. Errors from connectRpc and from the
+ * manager are also thrown.
  */
 export async function askTime(options: {
   addr: string;

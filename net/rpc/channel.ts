@@ -43,18 +43,19 @@ export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
   /** The size limit of a message that is reassembled from fragments. */
   bytesMax: number;
   /**
-   * The feature level that this node announces, a number that identifies which cluster features its version supports.
-   * @default OWN_LEVEL
+   * The feature level that this node announces to its peers. The level identifies the cluster features that this
+   * version supports. @default OWN_LEVEL
    */
   level?: number;
   /**
-   * The clock used to measure skew: it supplies the time sent to the peer, and the local time that the peer's time is
-   * compared with. @default the host's clock
+   * The clock used to measure skew between the two nodes. Its time is sent to the peer, and is compared with the time
+   * that the peer sends.
+   * @default the host's clock
    */
   clock?: ConnectionClock;
   /**
-   * For a peer connected through a relaying manager: the contents of the `hello` message that it sent to that manager.
-   * If absent, the peer's first message must be a `hello`.
+   * The peer's `hello` message, if it is already known. This is the case when another manager relays the connection and
+   * has received the `hello` itself. If absent, the peer's first message must be a `hello`.
    */
   known?: PeerHello;
   localAddress?: string | undefined;
@@ -71,7 +72,7 @@ export type ConnectionClock = { announcedMs(): number | undefined; nowMs(): numb
 
 export type PeerHello = { level: number; aheadMs?: number };
 
-/** A connection with the operations that only its owner (server.ts, client.ts) may use. */
+/** A connection, plus operations reserved for the module that created it (server.ts or client.ts). */
 export type OwnedConnection = {
   connection: RpcConnection;
   /** Resolves when the peer's opening `hello` message arrives, and rejects if the connection closes first. */

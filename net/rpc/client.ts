@@ -68,10 +68,12 @@ export type ConnectOptions = {
 
 /**
  * Connects to a node of this cluster, verifies its certificate and waits for its `hello` message. Only that message
- * proves that the server accepted this client, because with TLS 1.3 the handshake appears to succeed even if the
- * client's certificate is rejected.
- * @throws {ClusterError} unavailable if the node is unreachable or a different node responds; deadline on timeout;
- * unauthenticated if either side rejects the other's certificate; or the error that the server sent.
+ * proves that the server accepted this client: with TLS 1.3, the handshake appears to succeed even if the client's
+ * certificate is rejected.
+ * @throws {ClusterError} that the server sent, or with one of these codes:
+ * - `unavailable` if the node is unreachable or a different node responds.
+ * - `deadline` on timeout.
+ * - `unauthenticated` if either side rejects the other's certificate.
  */
 export async function connectRpc(options: ConnectOptions): Promise<RpcConnection> {
   const { addr, timeoutMs, tls, expectNodeId, expectRole = "manager" } = options;
@@ -149,9 +151,12 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
 
 /**
  * Fetches the root CA of the cluster at `addr` without sending any data. The presented chain must contain a CA that
- * matches the join token's digest, and that CA must have issued a manager certificate to the server.
- * @throws {ClusterError} invalid-argument for a malformed token; failed-precondition if no CA matches the digest;
- * unauthenticated if the server is not a manager of that CA; unavailable; deadline.
+ * matches the join token's digest. That CA must have issued a manager certificate to the server.
+ * @throws {ClusterError} with one of these codes:
+ * - `invalid-argument` if the token is malformed.
+ * - `failed-precondition` if no CA matches the digest.
+ * - `unauthenticated` if the server has no manager certificate from that CA.
+ * - `unavailable` or `deadline` if the connection fails or times out.
  */
 export async function fetchRootCa(options: {
   addr: string;
@@ -199,7 +204,7 @@ export async function fetchRootCa(options: {
 /**
  * Fetches the CA certificate that the node at `addr` presents, without verifying it. A connection that trusts this CA
  * is unauthenticated, so use it only for messages that are encrypted with a shared secret.
- * @throws {ClusterError} unavailable if the connection fails; deadline on timeout.
+ * @throws {ClusterError} with code `unavailable` if the connection fails, or `deadline` if it times out.
  */
 export async function fetchPresentedCa(options: {
   addr: string;
@@ -261,7 +266,8 @@ export function openSocket(
       clearTimeout(timer);
       socket.off("error", onError);
       socket.off("close", onClose);
-      // An error event without a listener would crash the process before the caller adds its own.
+      // Add a no-op listener. Otherwise an error event would crash the process if it occurred before the caller adds a
+      // listener.
       socket.on("error", () => undefined);
       socket.setNoDelay(true);
       resolve(socket);
@@ -270,9 +276,9 @@ export function openSocket(
 }
 
 /**
- * Creates the error for a manager whose certificate has expired. The error is retryable, because a manager that was
- * powered off renews its certificate once the cluster has a leader. The cause may also be a wrong clock on this host,
- * which askTime() detects.
+ * Creates the error for a manager whose certificate has expired. The error is retryable: a manager that was powered off
+ * renews its certificate once the cluster has a leader. A wrong clock on this host can also cause the error; askTime()
+ * detects that case.
  */
 function expired(addr: string, ended: CertificateExpiry): ClusterError {
   return new ClusterError(
@@ -307,8 +313,8 @@ function connectError(addr: string, cause: unknown): ClusterError {
 /** Returns the server's certificate chain, leaf first. */
 function presentedChain(socket: TLSSocket): X509Certificate[] {
   const chain: X509Certificate[] = [];
-  // Node's types declare these fields as required, but Bun omits them when there is no certificate and at the end of
-  // the chain.
+  // Node's types declare these fields as required, but Bun omits them in two cases: when there is no certificate, and
+  // at the end of the chain.
   let next: Partial<DetailedPeerCertificate> | undefined | null = socket.getPeerCertificate(true);
   while (next?.raw && chain.length < CHAIN_MAX) {
     const certificate = new X509Certificate(next.raw);

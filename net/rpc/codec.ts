@@ -12,8 +12,8 @@ import { FIRST_LEVEL } from "../../core/store/levels.ts";
 
 /**
  * The range of RPC protocol versions that this binary supports, sent in the opening `hello` message. Two peers use the
- * newest version that both support. Raise `newest` for an incompatible change, and `oldest` once no older binary is in
- * use.
+ * newest version that both support. Raise `newest` for an incompatible change. Raise `oldest` once no older binary is
+ * in use.
  */
 export const PROTOCOL: ProtocolRange = { oldest: 1, newest: 1 };
 export type ProtocolRange = { oldest: number; newest: number };
@@ -85,8 +85,8 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
   const kind = KIND_NUMBERS[message.kind];
   switch (message.kind) {
     case "hello":
-      // Keep this element order: version 0.1.0 reads the first protocol number as the only one, and ignores the
-      // elements that it does not know.
+      // Keep this element order for compatibility. Version 0.1.0 reads `protocol.oldest` as the only protocol version,
+      // and ignores elements that it does not know.
       return packr.pack([
         kind,
         message.protocol.oldest,
@@ -121,8 +121,9 @@ export function isConnectionControl(payload: Uint8Array): boolean {
 }
 
 /**
- * Returns the name of an encoded one-way message (note) without decoding its body, or `part` for a message fragment.
- * Returns undefined for all other messages. Only names of up to 31 bytes are recognized, which covers every note.
+ * Returns the name of an encoded one-way message without decoding its body. Returns `part` for a fragment of a large
+ * message, and undefined for any other message. Names longer than 31 bytes are not recognized, but no one-way message
+ * has such a name.
  */
 export function nameOfNote(payload: Uint8Array): string | undefined {
   const kind = KINDS[payload[1] ?? KINDS.length];
@@ -229,7 +230,10 @@ function readMessage(
   }
 }
 
-/** Encodes the body as JSON, unless one of its fields holds bytes, in which case MessagePack encodes it. */
+/**
+ * Encodes the body as JSON. If one of its fields holds bytes, the body is returned unchanged instead, so that
+ * MessagePack encodes it later.
+ */
 function encodeBody(body: unknown): unknown {
   if (typeof body === "object" && body !== null) {
     for (const value of Object.values(body)) if (value instanceof Uint8Array) return body;

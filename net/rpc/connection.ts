@@ -1,12 +1,13 @@
 /**
  * Runs an RPC channel (channel.ts) over a TLS socket. Client and server use the same code.
  *
- * 1. Messages arrive in the order in which they were queued, except that bulk one-way messages have a lower priority.
- *    Large task assignments therefore never delay heartbeats. A one-way message is either sent completely or dropped.
+ * 1. Messages arrive in the order in which they were queued. The exception is large one-way messages, such as task
+ *    assignments, which have a lower priority so that they never delay heartbeats. A one-way message is either sent
+ *    completely or dropped.
  * 2. The connection closes if the peer stops sending keepalives (keepalive.ts).
  * 3. A connection can be handed over once to a relay (relay.ts), which then forwards the peer's messages to the leader.
  *
- * This layer neither reconnects (see pool.ts) nor retransmits: an interrupted request may or may not have run.
+ * This layer does not reconnect (pool.ts does) or retransmit. An interrupted request may or may not have run.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -44,8 +45,8 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
   const bytesMax = frameBytesMax(peer, side);
   const decoder = createFrameDecoder(bytesMax);
   /**
-   * Set once the connection has been handed over to a relay. It then receives the peer's messages, still encoded, in
-   * place of the local handlers.
+   * A callback that is set once a relay has taken over the connection. The peer's messages are then passed to it, still
+   * encoded, instead of to the local handlers.
    */
   let taker: ((payload: Uint8Array) => void) | undefined;
 

@@ -5,12 +5,14 @@
 import type { z } from "zod";
 
 /**
- * The certificate that a caller needs. `any`: none (a joining node). `worker`: the certificate of any cluster node.
- * `manager`: a manager's certificate (OU swarm-manager).
+ * The certificate that the caller of an RPC method must present:
+ * - `any`: no certificate, as for a joining node.
+ * - `worker`: the certificate of any cluster node.
+ * - `manager`: a manager's certificate (OU swarm-manager).
  */
 export type RpcRole = "any" | "worker" | "manager";
 
-/** Carries a result type to the compiler and has no runtime value. */
+/** A type-only marker for a method's result type. It has no runtime value. */
 type ResultType<T> = { readonly type?: T };
 
 /** Declares a method's result type. The caller does not validate the result. */
@@ -46,9 +48,12 @@ export type NodeQueryDeclaration = {
   result: z.ZodType<object>;
   /** How long the leader waits for each node. */
   timeoutMs: number;
-  /** The response field that wraps the result on the wire. New queries do not need one. */
+  /** The name of the response field that wraps the result on the wire. New queries should omit it. */
   envelope?: string;
-  /** Declares the manager method that runs this query on all nodes, or on `nodeId`, and lists the results. */
+  /**
+   * Declares a manager method that runs this query on all nodes and returns the list of results. The caller can pass
+   * `nodeId` to query only one node.
+   */
   fanOut?: {
     method: string;
     /** The placeholder result that is listed for a node that fails to respond. */

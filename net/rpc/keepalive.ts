@@ -1,7 +1,7 @@
 /**
- * Detects dead connections. Each end sends at least one message per keepalive interval (tick), and a peer that sends
- * nothing for MISSED_TICKS_MAX ticks is considered gone. Missed ticks are counted instead of measuring elapsed time, so
- * that a pause of this process does not make the peer time out.
+ * Detects dead connections. Each end sends at least one message per keepalive interval (tick). A peer that sends
+ * nothing for MISSED_TICKS_MAX ticks is considered gone. The timeout counts ticks instead of elapsed time, so that a
+ * pause of this process is not blamed on the peer.
  */
 const TICK_MS = 1_000;
 /**
@@ -13,8 +13,8 @@ const MISSED_TICKS_MAX = 5;
 const QUIET_PERIOD_MS = 10_000;
 
 /**
- * Returns the keepalive interval for a node's connection to the leader. With a long heartbeat period, the interval is
- * made longer than the period, so heartbeats are the only idle traffic.
+ * Returns the keepalive interval for a node's connection to the leader. If the heartbeat period is long, the interval
+ * is twice that period. An idle connection then carries only heartbeats and no keepalives.
  */
 export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
   return heartbeatPeriodMs < QUIET_PERIOD_MS ? TICK_MS : 2 * heartbeatPeriodMs;

@@ -110,9 +110,9 @@ const PROTOCOL_METHODS = {
     }>(),
   },
   /**
-   * Asks a host that is joining as a manager to open a test listener, so that the calling manager can verify that the
-   * host is reachable (agent/manager/probe-joiner.ts). The result holds the listener's address and a nonce (`word`),
-   * which the host sends on each test connection. Version 0.1.0 does not have this method.
+   * Asks a host that is joining as a manager to open a test listener. The calling manager then connects to it to verify
+   * that the host is reachable (agent/manager/probe-joiner.ts). The result holds the listener's address and a nonce
+   * (`word`) that the host sends on each test connection. Version 0.1.0 lacks this method.
    */
   "join-listen": {
     role: "manager",
@@ -137,8 +137,8 @@ const PROTOCOL_METHODS = {
     result: returns<{ role: NodeRole; certificatePem: string; caCertificatePem: string }>(),
   },
   /**
-   * Opens the calling node's session with the leader. A manager that is not the leader fails with a not-leader error,
-   * whose details are `{ leader?: ManagerAddress }`.
+   * Opens the calling node's session with the leader. Any other manager responds with a `not-leader` error, whose
+   * details are `{ leader?: ManagerAddress }`.
    */
   "session-open": { role: "worker", params: sessionOpen, result: returns<SessionOpened>() },
   /** Announces that the calling manager will relay node sessions over this connection (relay.ts). */
@@ -164,8 +164,8 @@ const PROTOCOL_METHODS = {
     result: returns<SessionOpened>(),
   },
   /**
-   * Returns the hash of this manager's replicated state at Raft index `index`, for comparison between managers. The log
-   * entry at that index requests the hash, and the call waits until that entry is applied.
+   * Returns the hash of this manager's replicated state at Raft index `index`, so that managers can compare their
+   * states. The log entry at `index` is the one that triggers the hashing. The call waits until that entry is applied.
    */
   "state-digest": {
     role: "manager",
@@ -292,8 +292,8 @@ const PROTOCOL_METHODS = {
     result: returns<{ members: RaftStatus["members"] }>(),
   },
   /**
-   * Removes a manager that lost its log from Raft, so that it can rejoin with an empty log. Fails if the remaining
-   * managers would have no quorum.
+   * Removes a manager from the Raft group after it has lost its log, so that it can rejoin with an empty log. Fails if
+   * the remaining managers would have no quorum.
    */
   "raft-leave": { role: "manager", params: nothing, result: returns() },
   /** Returns the base64-encoded keys that encrypt secrets at rest. Any manager that has the keys serves it. */
@@ -314,8 +314,9 @@ const PROTOCOL_METHODS = {
     result: returns<{ report: NetReport }>(),
   },
   /**
-   * Asks node `nodeId`, through the leader, to dial the calling manager and serve `protocol` on that stream
-   * (net/stream/DESIGN.md). Responds once the node has dialled. Releases up to 0.2.0 lack the method.
+   * Asks node `nodeId` to open a stream to the calling manager and serve `protocol` on it (net/stream/DESIGN.md). The
+   * request goes through the leader, and the response is sent once the node has connected. Releases up to 0.2.0 lack
+   * this method.
    */
   "stream-open": {
     role: "manager",
@@ -352,7 +353,7 @@ const logTasks = z.array(logTask).max(LOG_TASKS_MAX);
 const NOTE_TABLE = {
   /** An encoded Raft message between managers. */
   raft: { role: "manager", body: z.object({ data: bytes }) },
-  /** Leader to node: the assignments meant for this node only, such as its tasks. */
+  /** Sent by the leader to one node: the data that only this node needs, such as its tasks. */
   assignments: {
     role: "manager",
     body: z.object({ sessionId: shortText, message: assignmentsMessage }),
@@ -371,8 +372,8 @@ const NOTE_TABLE = {
     body: z.object({ sessionId: shortText, generation: count }),
   },
   /**
-   * Node to node, while no manager is reachable: the sender's ready tasks, and its tasks that have started but do not
-   * listen yet (agent/node/offline/peer-health.ts).
+   * Sent between nodes while no manager is reachable. It lists the sender's ready tasks, and its tasks that have
+   * started but are not listening yet (agent/node/offline/peer-health.ts).
    */
   serving: {
     role: "worker",
@@ -391,15 +392,15 @@ const NOTE_TABLE = {
   "relay-down": { role: "manager", body: relayedDown },
   "relay-down-bulk": { role: "manager", body: relayedDown, isBulk: true },
   /**
-   * Between the leader and a relaying manager, in either direction: closes the connection of the relayed node `id`. It
-   * has bulk priority so that it cannot overtake that node's last message.
+   * Closes the connection of the relayed node `id`. Either the leader or the relaying manager may send it. It is sent
+   * at the lowest (bulk) priority, so that it cannot overtake that node's last message.
    */
   "relay-end": { role: "manager", body: z.object({ id: count, reason: text }), isBulk: true },
   /** Leader to relaying manager: sets the keepalive interval on that manager's connection to node `id`. */
   "relay-tick": { role: "manager", body: z.object({ id: count, tickMs: z.number().positive() }) },
   /**
-   * Relaying manager to leader: a keepalive, sent several times a second. While it is missing, the leader blames the
-   * relay and does not mark the relayed nodes down for missed heartbeats.
+   * A keepalive that a relaying manager sends to the leader several times a second. If it stops arriving, the leader
+   * assumes that the relay has failed. The relayed nodes are then not marked down for missed heartbeats.
    */
   "relay-alive": { role: "manager", body: nothing },
 
@@ -413,7 +414,10 @@ const NOTE_TABLE = {
   "logs-close": { role: "manager", body: z.object({ stream: count }) },
   /** Carries whole log records (agent/logs/record.ts). */
   "logs-data": { role: "worker", body: z.object({ stream: count, data: bytes }), isBulk: true },
-  /** Ends a log stream. It has bulk priority so that it cannot overtake the last `logs-data` message. */
+  /**
+   * Ends a log stream. It uses the same low-priority send queue as `logs-data` (`isBulk`), so that it cannot overtake
+   * the last `logs-data` message.
+   */
   "logs-end": { role: "worker", body: logEnd.extend({ stream: count }), isBulk: true },
 } satisfies Record<string, NoteDeclaration>;
 

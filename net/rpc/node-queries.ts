@@ -40,8 +40,8 @@ export type NodeQuery = keyof Queries;
 export type QueryParams<Q extends NodeQuery> = z.output<Queries[Q]["params"]>;
 export type QueryResult<Q extends NodeQuery> = z.output<Queries[Q]["result"]>;
 /**
- * One node's entry in the result of a query that the leader sent to all nodes. `problem` is set if the node returned no
- * result, and explains why.
+ * One node's result for a query that the leader sent to all nodes. If the node returned no result, `problem` explains
+ * why.
  */
 export type NodeResult<Q extends NodeQuery> = { nodeId: NodeId; problem?: string } & QueryResult<Q>;
 

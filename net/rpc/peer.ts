@@ -35,7 +35,8 @@ export type RpcConnection = {
   readonly peerAheadMs?: number | undefined;
   /**
    * Sends a request and resolves with its result.
-   * @throws {ClusterError} the error that the peer returned; unavailable if the connection closes; deadline on timeout.
+   * @throws {ClusterError} with code `unavailable` if the connection closes, or `deadline` on timeout. Errors from the
+   * peer are passed on.
    */
   request<M extends RpcMethod>(
     method: M,
@@ -61,8 +62,8 @@ export type RpcConnection = {
 };
 
 /**
- * Redirects all further messages from the peer, still encoded, to `take`. The returned function sends an encoded
- * message to the peer; its result is false if the queue is full or the connection is closed.
+ * Redirects all further messages from the peer, still encoded, to `take`. Returns a function that sends an encoded
+ * message to the peer. That function returns false if the queue is full or the connection is closed.
  */
 export type HandOver = (
   take: (message: Uint8Array) => void,

@@ -27,7 +27,10 @@ const CONNECT_TIMEOUT_MS = 5_000;
  */
 export const WAITING_NOTES_MAX = 64;
 export const WAITING_BYTES_MAX = 8 * 1024 * 1024;
-/** Clusters have few managers; this limit only keeps removed managers from accumulating. */
+/**
+ * The maximum number of peers in the pool. Clusters have few managers, so the limit only keeps removed managers from
+ * accumulating.
+ */
 const PEERS_MAX = 64;
 
 export type RpcPool = {
@@ -43,7 +46,8 @@ export type RpcPool = {
   ): boolean;
   /**
    * Sends a request. `timeoutMs` includes the time to connect.
-   * @throws {ClusterError} the peer's error; unavailable, deadline, unauthenticated, busy.
+   * @throws {ClusterError} if the peer returns an error. If the request itself fails, the code is `unavailable`,
+   * `deadline`, `unauthenticated` or `busy`.
    */
   request<M extends RpcMethod>(
     nodeId: string,
@@ -192,8 +196,9 @@ export function createPool(options: PoolOptions): RpcPool {
   };
 
   /**
-   * Returns the current or next connection attempt for a request. During the back-off, all requests share one promise.
-   * With a timer each, a timer that fired just after a quickly failed attempt would start another attempt.
+   * Returns the connection attempt that a request should wait for: the current attempt, or the next one after the
+   * back-off. All waiting requests share one promise and one timer. With separate timers, a late timer could start an
+   * extra attempt right after the first one failed.
    */
   const connectionTo = (peer: Peer): Promise<RpcConnection> => {
     const waitMs = peer.requestRetryAtMs - performance.now();
@@ -292,7 +297,10 @@ function takeQueuedNotes(peer: Peer): Peer["waiting"] {
   return peer.waiting.splice(0);
 }
 
-/** Creates the error for an attempt that became obsolete: the pool closed, or the peer moved or was removed. */
+/**
+ * Creates the error for a connection attempt that is no longer needed, because the pool closed or the peer changed its
+ * address or was removed.
+ */
 function obsoleteAttemptError(peer: Peer): ClusterError {
   const text = `Connection to manager ${peer.nodeId} at ${peer.addr} cancelled: its address or this node's configuration changed`;
   return new ClusterError("unavailable", text, { retry: "later" });

@@ -17,9 +17,9 @@ import type { RpcConnection } from "./peer.ts";
 /** The send queue limit between managers. It must hold the assignments and configs of hundreds of nodes at once. */
 export const RELAY_QUEUE_BYTES_MAX = 256 * 1024 * 1024;
 /**
- * How long a node's request to open a session waits for this manager to connect to a leader. The wait is short because
- * a leader that this manager cannot reach may still be running the node's heartbeat timeout: 4 s by default, of which
- * up to 2 s have already passed.
+ * How long a node's session request waits for this manager to connect to a leader. The wait is short because the node's
+ * heartbeat timeout may still be running on a leader that this manager cannot reach. That timeout is 4 s by default,
+ * and up to 2 s of it have already passed.
  */
 const LEADER_WAIT_MS = 800;
 const ALIVE_PERIOD_MS = 400;
@@ -42,8 +42,9 @@ export type Relay = {
    */
   rest(): void;
   /**
-   * Opens the node's session with the leader, and relays all its further messages.
-   * @throws {ClusterError} the leader's error; not-leader if no leader is connected.
+   * Opens a session with the leader on behalf of a node, and then relays all of that node's messages.
+   * @throws {ClusterError} with code `not-leader` if there is no connection to a leader. Errors from the leader are
+   * passed on.
    */
   open(params: Open["params"], connection: RpcConnection): Promise<Open["result"]>;
   stop(): void;
@@ -171,7 +172,7 @@ export function createRelay(options: {
       if (isGone)
         throw new ClusterError(
           "unavailable",
-          "The node has disconnected before its session could be relayed to the leader",
+          "The node disconnected before its session could be relayed to the leader",
         );
       const { nodeId, clusterId, role, certificate, address } = connection.peer;
       if (!by || !connection.handOver || !nodeId || !clusterId || !role) throw options.notLeader();

@@ -15,8 +15,8 @@ import type { Writer } from "./writer.ts";
 
 const RELAY_CHECK_MS = 400;
 /**
- * After this many checks without a keepalive, a relaying manager is considered unresponsive. The missed heartbeats of
- * the nodes behind it are then not counted against those nodes.
+ * A manager that relays node sessions counts as unresponsive after this many checks without a keepalive. Its nodes are
+ * then not marked down for the heartbeats that they miss.
  */
 const MISSED_CHECKS_MAX = 2;
 
@@ -31,8 +31,8 @@ export type Relayed = {
 };
 
 /**
- * The leader's state for one relaying manager: its nodes' channels by ID, and the number of checks since its last
- * keepalive (`silentLooks`).
+ * The leader's state for one manager that relays node sessions. `nodes` holds the channels of the relayed nodes.
+ * `silentLooks` counts the liveness checks since the manager's last keepalive.
  */
 type RelayState = { nodes: Map<number, RpcChannel>; silentLooks: number };
 
@@ -41,8 +41,8 @@ function isSilent({ silentLooks }: RelayState): boolean {
 }
 
 /**
- * Maps each relayed node's virtual connection to the relaying manager's connection (`by`) and the node's ID on that
- * connection.
+ * Maps a node's relayed connection to its route. `by` is the connection to the manager that relays it, and `id`
+ * identifies the node on that connection.
  */
 const relayRoutes = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
 
@@ -80,9 +80,10 @@ export function noteToAll<N extends RpcNote>(
 }
 
 /**
- * Creates the leader's end of relayed node sessions. `mustTake` throws if the given manager is not currently allowed to
- * relay. `serving` returns the RPC handlers for the relayed nodes. `onSilent` receives the nodes whose relaying manager
- * is unresponsive or disconnected.
+ * Creates the leader's end of the node sessions that other managers relay.
+ * - `mustTake` throws if the given manager is not currently allowed to relay.
+ * - `serving` returns the RPC handlers for the relayed nodes.
+ * - `onSilent` receives the nodes whose relaying manager is unresponsive or disconnected.
  */
 export function createRelayed(options: {
   mustTake(manager: RpcConnection): void;
@@ -140,7 +141,8 @@ export function createRelayed(options: {
         bringers.set(connection, bringer);
         connection.onClose(() => {
           bringers.delete(connection);
-          // Restart the nodes' heartbeat timeouts, so that they have time to find another manager.
+          // The relaying manager has disconnected. Restart the heartbeat timeouts of its nodes, so that they have time
+          // to find another manager.
           spare(bringer);
           for (const exchange of nodes.values())
             exchange.close("the relaying manager disconnected");

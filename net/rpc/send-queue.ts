@@ -24,10 +24,10 @@ export type SendQueue = {
 export function createSendQueue(takesParts: () => boolean): SendQueue {
   let urgent: Uint8Array[] = [];
   let bulk: Uint8Array[] = [];
-  /** The remaining bytes of started frames, which must be written before any other frame. */
+  /** The unsent bytes of partly written frames. They must be written before any other frame. */
   let begun: Uint8Array[] = [];
   let byteCount = 0;
-  /** True while the first entry of `bulk` is the unsent remainder of a message that is being sent in fragments. */
+  /** True while a large message is being sent in fragments. Its unsent remainder is the first entry of `bulk`. */
   let isInParts = false;
 
   const goesInParts = (payload: Uint8Array) =>

@@ -56,12 +56,15 @@ export type RpcServerOptions = {
   onConnection?: (connection: RpcConnection) => void;
   /** Receives each incoming stream (net/stream) and must close it eventually. @default streams are rejected */
   onStream?: (socket: TLSSocket, nodeId: string) => void;
-  /** Receives unexpected exceptions from handlers and errors of rejected connections, for logging. */
+  /**
+   * A logging callback. It receives unexpected exceptions from handlers, and the errors that caused connections to be
+   * rejected.
+   */
   onError?: (where: string, error: unknown) => void;
   limits?: Partial<RpcServerLimits>;
   /**
-   * The feature level that this node announces, a number that identifies which cluster features its version supports.
-   * @default OWN_LEVEL
+   * The feature level that this node announces to its peers. The level identifies the cluster features that this
+   * version supports. @default OWN_LEVEL
    */
   level?: number;
 };
@@ -85,7 +88,8 @@ export type RpcServer = {
   readonly port: number;
   /**
    * Replaces the server's certificate for new connections.
-   * @throws {ClusterError} invalid-argument if the certificate is unreadable; the old certificate then stays in use.
+   * @throws {ClusterError} with code `invalid-argument` if the certificate is unreadable. The old certificate then
+   * stays in use.
    */
   setTls(identity: TlsIdentity): void;
   /** Returns the established connections, whose peers have sent their opening `hello` message. */
@@ -96,7 +100,10 @@ export type RpcServer = {
   close(): Promise<void>;
 };
 
-/** Starts the RPC listener. @throws {ClusterError} unavailable if the address cannot be bound. */
+/**
+ * Starts the RPC listener.
+ * @throws {ClusterError} with code `unavailable` if the address cannot be bound.
+ */
 export async function startRpcServer(options: RpcServerOptions): Promise<RpcServer> {
   const limits = { ...DEFAULT_LIMITS, ...options.limits };
   const { sockets, opening, onSocket, ready } = trackSockets(limits);
@@ -108,8 +115,8 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       : trustOf(identity.caCertificatePem, options.clusterId, identity.clock);
   let trust = trustFor(options.tls);
   /**
-   * Returns the cluster time to announce to peers, or undefined if this node's clock correction is only an estimate,
-   * which could mislead them.
+   * Returns the cluster time to announce to peers. Returns undefined if this node has only estimated its clock offset,
+   * because an estimate could mislead the peers.
    */
   const toldMs = () => (trust.clock?.isGuess ? undefined : clusterTimeMs(trust.clock));
   const tlsOptions = (identity: TlsIdentity) => ({
@@ -249,7 +256,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
 }
 
 /**
- * Enforces the limits on the number of sockets. Closes each socket for which `ready()` is not called within the
+ * Enforces the limits on the number of sockets. A socket is closed unless `ready()` is called for it within the
  * handshake timeout.
  */
 function trackSockets(limits: RpcServerLimits) {
@@ -269,7 +276,8 @@ function trackSockets(limits: RpcServerLimits) {
       socket,
       setTimeout(() => socket.destroy(), limits.unauthenticatedLifeMs),
     );
-    // An error event without a listener would crash the process before the connection adds its own.
+    // Handle errors until the RPC connection adds its own listener. An error event without a listener would crash the
+    // process.
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       sockets.delete(socket);

@@ -175,7 +175,10 @@ export function encodeError(id: number, error: ErrorBody): Uint8Array {
   return encodeMessage({ kind: "error", id, error });
 }
 
-/** @throws {ClusterError} unauthenticated or forbidden if the peer's certificate does not have the required role. */
+/**
+ * @throws {ClusterError} with code `unauthenticated` or `forbidden` if the peer's certificate does not have the
+ * required role.
+ */
 function checkCertificate(peer: PeerIdentity, name: string, role: NodeRole): void {
   if (peer.nodeId === undefined) {
     const isExpired = peer.expiredNodeId !== undefined;

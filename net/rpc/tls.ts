@@ -1,11 +1,11 @@
 /**
- * Authenticates TLS peers. After the TLS library's own verification, the certificate must be a node certificate of this
- * cluster, signed directly by the cluster's CA. The subject of an unverified certificate is never read, because a
- * foreign CA can put any OU into it.
+ * Authenticates TLS peers. The TLS library verifies the certificate first. This module then requires a node certificate
+ * of this cluster, signed directly by the cluster's CA. It never reads the subject of an unverified certificate,
+ * because a foreign CA can put any OU there.
  *
- * The library checks dates against the host's clock, which may be wrong, so its result on dates is ignored and the
- * expiry is checked here against the cluster's time. A start date in the future is accepted: it only shows that one of
- * the two clocks is wrong.
+ * The library's date check is ignored, because it uses the host's clock, which may be wrong. This module checks expiry
+ * against the cluster's time instead. A start date in the future is accepted, because it only shows that the issuer's
+ * clock or this host's clock is wrong.
  */
 import { createHash, X509Certificate } from "node:crypto";
 import type { SecureContextOptions, TLSSocket } from "node:tls";
@@ -62,8 +62,8 @@ export function contextOptions(identity: TlsIdentity): SecureContextOptions {
 }
 
 /**
- * The result of verifying a peer's certificate. `hasEnded` is set if the certificate has expired, in which case `peer`
- * must not be trusted.
+ * The result of verifying a peer's certificate. If the certificate has expired, `hasEnded` is set and `peer` must not
+ * be trusted.
  */
 export type InspectedPeer = { peer: PeerIdentity; hasEnded?: CertificateExpiry };
 export type CertificateExpiry = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
@@ -71,7 +71,7 @@ export type CertificateExpiry = { nodeId: string; endMs: UnixMs; nowMs: UnixMs }
 /**
  * Verifies the peer's certificate and returns its identity. An expired certificate is not an error here, but is
  * reported in `hasEnded`. If the peer has no certificate, only its address is set.
- * @throws {ClusterError} unauthenticated if the certificate was not issued by this cluster.
+ * @throws {ClusterError} with code `unauthenticated` if this cluster did not issue the certificate.
  */
 export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
   const address = plainAddress(socket.remoteAddress);
@@ -81,8 +81,9 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
     new ClusterError("unauthenticated", `Cannot accept the certificate of ${address}: ${why}`);
   if (!socket.authorized) {
     const verdict = authorizationErrorOf(socket);
-    // Tolerate date errors, because expiry is checked below against the cluster's time. The TLS library reports only
-    // one error, so a date error could hide another: check the key usage here and the signature below.
+    // Ignore certificate date errors, because expiry is checked below against the cluster's time. The TLS library
+    // reports only one error, so a date error could hide another. The key usage is therefore checked here, and the
+    // signature below.
     if (!DATE_VERDICTS.has(verdict) || !isForNodes(certificate)) {
       throw refuse(`TLS verification failed (${verdict})`);
     }
@@ -113,9 +114,9 @@ function isForNodes({ keyUsage }: { keyUsage?: string[] | undefined }): boolean 
 }
 
 /**
- * Returns the peer's verified identity. Without a certificate, only the address is set. A recently expired certificate
- * sets `expiredNodeId` instead of the node's identity.
- * @throws {ClusterError} unauthenticated if the certificate is not valid in this cluster.
+ * Returns the peer's verified identity. Without a certificate, only the address is set. For a recently expired
+ * certificate, `expiredNodeId` is set instead of the node's identity.
+ * @throws {ClusterError} with code `unauthenticated` if the certificate is not valid in this cluster.
  */
 export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
   const { peer, hasEnded } = inspectPeer(socket, trust);

@@ -7,7 +7,10 @@ import { FRAME_BYTES_MAX } from "./frame.ts";
 import { createSendQueue } from "./send-queue.ts";
 import { requestWriteSlot, type WriteSlot } from "./write-scheduler.ts";
 
-/** The send queue size above which one-way messages (notes) are dropped and requests fail with `busy`. */
+/**
+ * When the send queue exceeds this size, one-way messages (notes) are dropped and requests fail with the error code
+ * `busy`.
+ */
 const QUEUE_BYTES_MAX = 16 * 1024 * 1024;
 /**
  * The hard limit of the send queue. Responses are still queued above QUEUE_BYTES_MAX, but beyond this size the peer is
@@ -71,7 +74,8 @@ export function createWriter(
   const add = (payload: Uint8Array, isBulk = false) => {
     if (isEnded) return;
     outgoing.add(payload, isBulk);
-    // A queued bulk message may be delayed, so it does not replace a keepalive.
+    // Large, low-priority (bulk) messages may wait in the queue. A keepalive is therefore still needed after one is
+    // queued.
     if (!isBulk) isIdle = false;
     if (isFlushPlanned || isBlocked) return;
     if (!isBulk) {

@@ -1,7 +1,7 @@
 /**
- * The accepting end of reverse streams, in which the node that serves the data opens the connection. This node issues a
- * one-time token, sends it to the peer by another route such as an RPC, and waits for the peer to connect and present
- * the token (dial.ts). Either end can be a manager or a worker.
+ * Accepts reverse streams. In a reverse stream, the node that serves the data opens the connection. This node first
+ * sends a one-time token to the peer, for example by RPC. The peer then connects and presents the token (dial.ts).
+ * Either end can be a manager or a worker.
  */
 import type { TLSSocket } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
@@ -11,10 +11,10 @@ import { DIAL_TIMEOUT_MS, readToken, TOKEN_BYTES } from "./dial.ts";
 
 export type StreamAcceptor = {
   /**
-   * Creates a token, calls `invite` to deliver it to node `nodeId`, and resolves with the connection on which that node
-   * presents the token. The peer sends nothing after the token until this end has written, so the caller can attach its
-   * listeners without losing data.
-   * @throws {ClusterError} deadline after `timeoutMs`, or the error that `invite` throws.
+   * Waits for node `nodeId` to open a stream to this node. Creates a token, calls `invite` to deliver it to the node,
+   * and resolves with the connection that presents the token. The peer then sends nothing until this end has written,
+   * so the caller can attach its listeners without losing data.
+   * @throws {ClusterError} with code `deadline` after `timeoutMs`. Errors from `invite` are passed on.
    */
   expect(
     nodeId: NodeId,

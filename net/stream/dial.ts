@@ -18,8 +18,9 @@ export const DIAL_TIMEOUT_MS = 5_000;
 const KEEP_ALIVE_MS = 5_000;
 
 /**
- * Dials the node that issued `token`. The token is sent only after that node's certificate is verified.
- * @throws {ClusterError} unavailable or deadline; unauthenticated if a different node responds.
+ * Connects to the node that issued `token`. The token is sent only after that node's certificate is verified.
+ * @throws {ClusterError} with code `unavailable` or `deadline` if the connection fails, or `unauthenticated` if a
+ * different node responds.
  */
 export async function dialStream(options: {
   addr: string;

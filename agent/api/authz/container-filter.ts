@@ -31,8 +31,8 @@ export function isVisibleContainer(
   names: readonly string[],
   labels: Labels,
 ): boolean {
-  // Check the container's name as well as its labels, because any container inherits task labels from an image that was
-  // committed from a task's container.
+  // Check the container's name as well as its labels. Labels alone prove nothing: an image made from a task's container
+  // with `docker commit` passes the task labels on to any container.
   const name = labels[TASK_NAME_LABEL];
   const isTask = labels[TASK_ID_LABEL] !== undefined && name !== undefined;
   if (!isTask || !names.some((one) => one === name || one === `/${name}`)) return false;
@@ -40,7 +40,8 @@ export function isVisibleContainer(
 }
 
 /**
- * Returns the labels of the container's service. Returns undefined on workers, or once task and service are removed.
+ * Returns the labels of the container's service. Returns undefined on a worker, or if both the task and the service
+ * have been removed.
  */
 function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
   try {

@@ -39,8 +39,8 @@ import type { ContainerAudit } from "../remote/audit.ts";
 const EXECS_MAX = 10_000;
 
 /**
- * Matches requests that inspect an image, plugin or volume of the local engine. They are denied with 404 instead of
- * 403, because `docker inspect NAME` tries each kind of object in turn and stops at the first response that is not a
+ * Matches requests that inspect an image, plugin or volume of the local engine. These are denied with 404 instead of
+ * 403. The reason is that `docker inspect NAME` tries each kind of object in turn, and gives up on any error other than
  * 404.
  */
 const ENGINE_INSPECTION = /^\/(?:(image|plugin)s\/(.+)\/json|(volume)s\/([^/]+))$/;
@@ -54,8 +54,8 @@ export type EnforcerDeps = {
 };
 
 /**
- * Returns a function that builds the proxy configuration which enforces one user's role. If the `ports` dependencies
- * are omitted, non-admin users cannot access any container.
+ * Returns a function that builds the proxy configuration for one user. That configuration enforces the user's role. If
+ * `ports` is omitted, only admins can access containers.
  */
 export function createRoleEnforcer(
   upstreams: ProxyUpstreams,
@@ -69,8 +69,8 @@ export function createRoleEnforcer(
   const execs = createRecent<string>(EXECS_MAX);
 
   /**
-   * Forwards an authorized request, addressing the container by ID. An unrelated local container could have the name
-   * that the user gave.
+   * Forwards an authorized request. It addresses the container by ID, because the name that the user gave could also
+   * match an unrelated local container.
    */
   const pass = async (
     found: FoundContainer | undefined,
@@ -147,8 +147,8 @@ const AMBIGUOUS_PATH: ProxyRejection = {
  */
 function isAmbiguous(target: string): boolean {
   const [path = ""] = target.split("?");
-  // Allow `%2F` in registry lookups, because image names contain slashes. These requests go to the engine, which
-  // decodes the path in the same way as the role check.
+  // Allow `%2F` in registry lookups, because image names contain slashes. This is safe because these requests go to the
+  // engine, which decodes the path exactly as shoal's role check does.
   const isImageLookup = routedPath(target).startsWith("/distribution/");
   return path.includes("\\") || (/%2f/i.test(path) && !isImageLookup);
 }

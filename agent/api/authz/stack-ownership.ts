@@ -25,9 +25,9 @@ export type Scope = {
 };
 
 /**
- * Returns an error message if a new object's name starts with the prefix of someone else's stack, where it could
- * collide with that stack's objects. The longest matching stack name counts, so `shop_eu_web` is reserved for `shop_eu`
- * rather than `shop`.
+ * Returns an error message if a new object's name starts with the name of another user's stack. Such a name could
+ * collide with that stack's objects. If several stack names match, the longest wins: `shop_eu_web` is reserved for
+ * `shop_eu`, not `shop`.
  */
 export function reservedNameProblem({ view, stacks }: Scope, name: string): string | undefined {
   const [longest] = [...stackNames(view), ...stacks]
@@ -83,8 +83,8 @@ function referencesOf(spec: ServiceSpec) {
 }
 
 /**
- * Returns an error message if the service depends on a service outside the user's stacks. The status of a waiting task
- * would reveal that other service's state and errors.
+ * Returns an error message if the service depends on a service outside the user's stacks. This is forbidden because a
+ * task that waits for a dependency shows that dependency's state and errors in its status.
  */
 function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) {
   const { view, stacks } = scope;
@@ -123,9 +123,10 @@ function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): str
   const { view, stacks } = scope;
   const mounts = volumeMountsOf(spec.TaskTemplate);
   if (mounts.length === 0) return undefined;
-  // Collect the mounts that need no further check. A mount that one of the user's services already has was either
-  // checked earlier or added by an administrator. Volume names with templates are left out, because they can expand
-  // differently in another service. A rollback may keep every mount of the current spec (`kept`).
+  // Collect the mounts that are allowed without further checks:
+  // - Mounts that one of the user's services already has. These were checked earlier or added by an administrator.
+  //   Volume names with templates are excluded, because they can expand differently in another service.
+  // - For a rollback, every mount of the current spec (`kept`).
   const granted = new Set([
     ...view
       .services()

@@ -23,7 +23,8 @@ export function isTaskInScope({ serviceLabels }: Pick<Task, "serviceLabels">): b
 }
 
 /**
- * Returns true if the network belongs to one of the user's stacks, or to no stack. The latter are shared by all users.
+ * Returns true if the network belongs to one of the user's stacks, or to no stack. Networks without a stack are shared
+ * by all users.
  */
 export function isVisibleNetwork(
   labels: Labels | null | undefined,
@@ -71,7 +72,7 @@ export function scopedView(
 
 /**
  * Finds a service by name or ID within the caller's stacks.
- * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ * @throws {ClusterError} with code `not-found` if no service matches, or `invalid-argument` if several match.
  */
 export function findScopedService(view: ClusterView, ref: string): Service {
   return findService(scopedView(view), ref);
@@ -79,15 +80,15 @@ export function findScopedService(view: ClusterView, ref: string): Service {
 
 /**
  * Finds a task within the caller's stacks.
- * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ * @throws {ClusterError} with code `not-found` if there is no such task, or `invalid-argument` if `ref` is ambiguous.
  */
 export function findScopedTask(view: ClusterView, ref: string): Task {
   return findTask(scopedView(view), ref);
 }
 
 /**
- * Returns true if the caller may see this event log entry. If the entry records no stack and its service has been
- * removed, it is hidden from users who are restricted to certain stacks.
+ * Returns true if the caller may see this event log entry. Some entries record no stack. Once their service is removed,
+ * they are hidden from users who are restricted to certain stacks.
  */
 export function isEntryInScope(view: ClusterView, entry: EventLogEntry): boolean {
   const { type, id, name, stack } = entry;

@@ -60,7 +60,8 @@ type Step = {
 
 /**
  * Checks that the caller may make these changes.
- * @throws {ClusterError} forbidden if a change needs a higher role, or affects an object outside the caller's stacks.
+ * @throws {ClusterError} with code `forbidden` if a change needs a higher role, or affects an object outside the
+ * caller's stacks.
  */
 export function authorizeActions(
   view: ClusterView,
@@ -167,7 +168,7 @@ function normalized(value: unknown, field = ""): unknown {
   );
 }
 
-/** Returns a task spec with only those settings of `to` that are new compared with `from`. */
+/** Returns a task spec that contains only the settings that `to` adds or changes relative to `from`. */
 function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
   const isSame = (one: unknown, other: unknown, field = "") =>
     Bun.deepEquals(normalized(one, field), normalized(other, field));
@@ -193,7 +194,10 @@ function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
   };
 }
 
-/** Returns an error message if the changed object is outside the user's stacks, either before or after the change. */
+/**
+ * Returns an error message if the object does not belong to one of the user's stacks. The object is checked both before
+ * and after the change.
+ */
 function ownerProblem(scope: Scope, { table, name, before, after }: Step): string | undefined {
   const { stacks } = scope;
   if (table === "node" || !after) return "this operation is unavailable to stack-scoped users";

@@ -69,10 +69,12 @@ export type ProxyUpstreams = {
   /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
   callerOf?(client: net.Socket): Caller;
   /**
-   * Chooses the upstream server for a request. If this hook is absent or returns undefined, the default routing in
-   * request/paths.ts applies. When the hook routes a GET or HEAD request without a body, the request is retried if the
-   * upstream closes before responding. `readBody` returns the request body without consuming it, or undefined if the
-   * body is too long, chunked or truncated.
+   * Chooses the upstream server for a request. If this hook is absent or returns undefined, request/paths.ts decides.
+   *
+   * If the hook chooses the server for a GET or HEAD request without a body, the proxy retries that request when the
+   * server closes the connection before responding.
+   * @param readBody returns the request body without consuming it. It returns undefined if the body is too long,
+   * chunked or truncated.
    */
   choose?(
     request: RequestHead,
@@ -260,8 +262,8 @@ class ClientConnection implements ServedClient {
       exchange.upstream.destroy();
       this.#endClient();
     } else if (this.#stage === "raw" || !this.#isInner(exchange.upstream)) {
-      // Pass the half-close on to a Docker Engine or a raw stream. Shoal's own HTTP servers do not get it, because they
-      // would abort the request.
+      // Forward the client's half-close only to a Docker Engine or a raw stream. Shoal's own HTTP servers would abort
+      // the request if they received it.
       exchange.upstream.end();
     }
   }
@@ -399,8 +401,8 @@ class ClientConnection implements ServedClient {
       return;
     }
     upstream.end();
-    // Close the client's connection too, but only if this upstream is serving the current request or served the
-    // previous one. The close of any other idle upstream does not affect the client.
+    // Also close the client's connection if this upstream is serving the current request or served the previous one.
+    // Other upstreams are idle and can close without affecting the client.
     const wasLast = this.#exchange === undefined && this.#lastUpstream === upstream;
     if (this.#isCurrent(upstream) || wasLast) this.#endClient();
   }

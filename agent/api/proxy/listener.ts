@@ -51,7 +51,7 @@ export function createApiProxy(options: ProxyUpstreams, limits?: Partial<ClientL
 /**
  * Listens on `socketPath`, replacing a stale socket file. Returns the listener's descriptor, so that another process
  * can keep the socket open after this one exits.
- * @throws {ClusterError} in-use if another process serves the path, or the path is not a socket.
+ * @throws {ClusterError} with code `in-use` if another process serves the path, or the path is not a socket.
  */
 export async function startApiProxy(
   options: ApiProxyOptions,
@@ -63,8 +63,8 @@ export async function startApiProxy(
     front.server.once("error", reject);
     front.server.listen(options.socketPath, resolve);
   });
-  // Until the group and mode are set here, the usual umask lets only root connect. Do not use `await` below: it would
-  // let a connection be served before the calling code has started the upstream servers.
+  // The socket is safe until its group and mode are set here, because the usual umask lets only root connect. Do not
+  // use `await` below: a connection could then be served before the caller has started the upstream servers.
   if (gid !== undefined) chownSync(options.socketPath, 0, gid);
   chmodSync(options.socketPath, SOCKET_MODE);
   return {

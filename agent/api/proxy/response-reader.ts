@@ -9,9 +9,11 @@ import {
 
 export type ResponseReader = {
   /**
-   * Consumes response bytes and returns the state: `open` (more bytes are expected), `done` (the response is complete),
-   * `raw` (the connection is now a raw stream) or `endless-head` (the headers exceed the size limit). Call it again
-   * only after `open`.
+   * Consumes response bytes and returns the new state. Call it again only if the state is `open`.
+   * - `open`: more bytes are expected.
+   * - `done`: the response is complete.
+   * - `raw`: the connection is now a raw stream.
+   * - `endless-head`: the headers exceed the size limit.
    */
   read(bytes: Uint8Array): "open" | "done" | "raw" | "endless-head";
 };

@@ -46,7 +46,7 @@ export type UpstreamEvents = {
   onClose(upstream: net.Socket): void;
 };
 
-/** Creates the connection set. Connections are opened on first use. */
+/** Creates a set of connections to the proxy's upstream servers. Each connection is opened on first use. */
 export function createUpstreamConnections(
   options: ProxyUpstreams,
   events: UpstreamEvents,

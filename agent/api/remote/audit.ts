@@ -52,7 +52,10 @@ function auditTextOf(method: string, { kind, rest }: ContainerCall): string | un
   return method === "PUT" ? "files copied into the task's container" : READ_ACCESS_TEXTS.files;
 }
 
-/** Returns the name in the client's certificate or, on the Unix socket, the user of the client process. */
+/**
+ * Returns the client's name. Over TLS, this is the name in its certificate. On the Unix socket, it is the user that
+ * runs the client process.
+ */
 export function nameOfClient(client: net.Socket): string {
   if (client instanceof TLSSocket) {
     const certificate = certificateOf(client);

@@ -40,8 +40,8 @@ export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inne
 }
 
 /**
- * Builds the URL path and query for `call`. The query comes from the original request's `target`, and so does the API
- * version unless `version` is given.
+ * Builds the URL path and query for `call`. The query is copied from `target`, the original request URL. The API
+ * version is `version` if given, and is otherwise copied from `target` too.
  */
 export function targetOf(call: ContainerCall, target: string, version?: string): string {
   const asked = version ?? splitVersion(target).version;

@@ -30,13 +30,13 @@ const EXEC_RESPONSE_BYTES_MAX = 16_384;
 /** Matches a possible container ID. Shorter strings are probably names, so they go to the local engine. */
 const ID = /^[0-9a-f]{4,64}$/;
 /**
- * The length of a container ID as Docker prints it. Lookups by a shorter prefix are not cached, because a local
- * container could later be given that string as its name.
+ * The length of a short container ID, as Docker prints it. Lookups with fewer characters are not cached, because a
+ * local container could later get that string as its name.
  */
 const SHORT_ID_LENGTH = 12;
 
 /**
- * Returns the proxy hook with which a manager routes container requests and shoal upgrade requests to the right node.
+ * Returns the proxy hook that routes container requests and shoal upgrade requests from a manager to the right node.
  * The hook returns undefined for any other request.
  */
 export function createRemoteRouter(
@@ -46,7 +46,10 @@ export function createRemoteRouter(
   const engine = createEngine(ports.engineSocket, () => ports.nowMs());
   const nodesOfExecs = createRecent<{ id: string; label: string }>(KNOWN_MAX);
   const idsHere = createRecent<true>(KNOWN_MAX);
-  /** Caches lookups by container ID, which scan all tasks. A container never moves to another node. */
+  /**
+   * Caches lookups by container ID, because each lookup scans all tasks. The cache stays valid because a container
+   * never moves to another node.
+   */
   const foundById = createRecent<FoundContainer>(KNOWN_MAX);
 
   const isHere = async (ref: string): Promise<boolean> => {
@@ -202,7 +205,7 @@ export function readExecId(upstream: net.Socket, take: (id: string) => void): vo
     if (id !== undefined) take(id);
     if (id !== undefined || text.length > EXEC_RESPONSE_BYTES_MAX) upstream.off("data", onData);
   };
-  // Register this listener ahead of the one that forwards the response, because the client may use the exec ID as soon
-  // as it receives it.
+  // This listener must run before the response is forwarded, because the client may use the exec ID as soon as it
+  // receives it.
   upstream.prependListener("data", onData);
 }

@@ -50,9 +50,9 @@ export function currentCaller(): Caller | undefined {
 }
 
 /**
- * Checks that the caller has the admin role. Use it for actions that do not change the cluster state, which
- * authz/write-policy.ts therefore never checks.
- * @throws {ClusterError} forbidden
+ * Checks that the caller has the admin role. Use this for actions that do not change the cluster state, because
+ * authz/write-policy.ts checks only state changes.
+ * @throws {ClusterError} with code `forbidden` if the caller is not an admin.
  */
 export function requireAdmin(what: string): void {
   const caller = currentCaller();
@@ -65,7 +65,10 @@ export function isStackInScope(stack: string | undefined): boolean {
   return isInStackScope(stack, currentCaller()?.stacks);
 }
 
-/** @throws {ClusterError} forbidden if the caller is restricted to other stacks. */
+/**
+ * Checks that the caller may access this stack.
+ * @throws {ClusterError} with code `forbidden` if the caller is restricted to other stacks.
+ */
 export function requireStackInScope(stack: string | undefined): void {
   const caller = currentCaller();
   if (!caller || isStackInScope(stack)) return;

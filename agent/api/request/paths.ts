@@ -70,7 +70,7 @@ export function routedPath(target: string): string {
   try {
     return normalizePath(decodeURIComponent(path));
   } catch (error) {
-    // The escapes are not valid UTF-8, so no object has this name.
+    // The percent-encoded bytes are not valid UTF-8, so the path cannot name any object. Return it undecoded.
     if (error instanceof URIError) return path;
     throw error;
   }
@@ -103,15 +103,16 @@ export function isShoalPath(method: string, target: string): boolean {
 }
 
 /**
- * Returns true if the request lists or inspects containers. Shoal only replaces overlay network IDs in these responses
- * (routes/container-list.ts), so they can go straight to the engine while the agent is down.
+ * Returns true if the request lists or inspects containers. Such requests can go straight to the engine while the agent
+ * is down, because shoal changes only the overlay network IDs in their responses (routes/container-list.ts).
  */
 export function isContainerRead(method: string, target: string): boolean {
   return findProxyRoute(method, target)?.canEngineRespond !== undefined;
 }
 
 /**
- * Returns true for cluster paths such as /services and /nodes, which the local engine cannot serve in shoal's place.
+ * Returns true for cluster paths such as /services and /nodes, which only shoal can serve. They must not fall back to
+ * the local engine.
  */
 export function isClusterOnly(target: string): boolean {
   return CLUSTER_ROOTS.has(rootOf(splitVersion(target).path));

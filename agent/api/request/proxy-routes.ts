@@ -1,12 +1,13 @@
 /**
- * Declares the routes that the API proxy must recognize: Docker routes that both shoal and the engine take part in,
- * engine routes that non-admin users may call or that are forwarded to other nodes, and routes with streaming
- * responses.
+ * Declares the routes that the API proxy must recognize:
  *
- * The proxy consults this list for every request, as does the helper process that serves the socket while the agent is
- * down. The routes are therefore declared separately from their handlers, which are loaded lazily. A module in
- * ../routes attaches a handler with `route({ ...PROXY_ROUTES.name, handler })`. All other routes are declared in
- * ../routes together with their handlers.
+ * - Docker routes that shoal and the engine handle together.
+ * - Engine routes that non-admin users may call, or that are forwarded to other nodes.
+ * - Routes with streaming responses.
+ *
+ * The proxy consults this list for every request. So does the helper process that serves the socket while the agent is
+ * down. The list therefore omits the handlers, which are loaded lazily. A module in ../routes attaches a handler with
+ * `route({ ...PROXY_ROUTES.name, handler })`. All other routes are declared in ../routes together with their handlers.
  */
 import type { RouteDeclaration } from "./declaration.ts";
 
@@ -121,8 +122,8 @@ export const PROXY_ROUTES = {
     role: "look",
     scope: "filtered",
     upstream: "inner",
-    // The engine cannot handle the is-task or network filters alone, because it knows neither tasks nor the cluster's
-    // network IDs.
+    // The engine alone cannot evaluate the `is-task` and `network` filters, because it does not know about tasks or
+    // cluster network IDs.
     canEngineRespond: (target: string) => !/is-task|network/.test(target),
   },
   inspectContainer: {

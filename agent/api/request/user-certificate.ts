@@ -13,17 +13,17 @@ export const STACK_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 
 const ORGANISATION = "shoal-api-";
 /**
- * Appended to the role name in the certificate of a user who is restricted to certain stacks. An older agent that does
- * not support this restriction then rejects the certificate, instead of granting access to all stacks.
+ * A suffix for the role name in a user's certificate. It marks a user who is restricted to certain stacks. An older
+ * agent does not recognize the resulting role, so it rejects the certificate instead of granting access to all stacks.
  */
 const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const NAME_LENGTH_MAX = 64;
 
 /**
- * Returns the certificate fields that encode a user's role and stacks. They make the certificate look like a node
- * certificate, so an older agent without role support rejects it instead of granting full access. The certificate
- * cannot be used as a real node certificate, because its organization field is never a valid cluster ID.
+ * Returns the certificate fields that encode a user's role and stacks. The fields imitate a node certificate, so that
+ * an older agent without role support rejects the certificate instead of granting full access. A user still cannot pose
+ * as a node, because the organization field is never a valid cluster ID.
  */
 export function certificateFieldsFor(
   access: Access,
@@ -56,8 +56,8 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
 }
 
 /**
- * Returns the stack names in a certificate. Malformed names are kept although they match no stack, because an empty
- * list would give the user access to all stacks.
+ * Returns the stack names listed in a certificate. Malformed names match no stack, but are kept. Dropping them could
+ * leave an empty list, which would give the user access to all stacks.
  */
 function stacksOf({ subjectAltName }: X509Certificate): string[] {
   const names = (subjectAltName ?? "").split(", ");

@@ -2,10 +2,13 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { isOlder } from "../../engine/api-version.ts";
 
-/** The oldest supported API version. Source: moby, the lowest version that every daemon since 2017 has served. */
+/** The oldest supported API version. Every Docker daemon since 2017 has served it. Source: moby. */
 export const API_VERSION_MIN = "1.24";
 
-/** @throws {ClusterError} invalid-argument, with Docker's message, if the version is outside the supported range. */
+/**
+ * Checks that the client's API version is supported.
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if it is not.
+ */
 export function checkVersion(version: string, max: string): void {
   if (isOlder(version, API_VERSION_MIN)) {
     throw new ClusterError(

@@ -1,6 +1,6 @@
 /**
- * All routes that have a handler. Loading this module takes several megabytes of memory, so the agent imports it on
- * first use.
+ * The list of all routes that have a handler. The agent imports this module on first use, because loading it takes
+ * several megabytes of memory.
  */
 import { ATTACH_ROUTES } from "./attach.ts";
 import { CONTAINER_LIST_ROUTES } from "./container-list.ts";

@@ -1,10 +1,10 @@
 /**
  * Attaches standalone containers to overlay networks (`docker run --network`, `docker network connect`). Requests go to
- * the local engine unchanged unless they name a cluster network. In that case the cluster allocates an address, this
- * node creates the network's bridge, and the request is forwarded with both filled in.
+ * the local engine unchanged unless they name a cluster network. In that case the cluster allocates an address, and
+ * this node creates the network's bridge. The request is then forwarded with that address and bridge filled in.
  *
- * The engine cannot do this alone: it does not know the network until a task runs here, nor which addresses other nodes
- * use.
+ * The engine cannot do this alone. It does not know the network until a task runs here, and it does not know which
+ * addresses other nodes use.
  */
 import type { Context } from "hono";
 import { z } from "zod";
@@ -67,8 +67,8 @@ export const ATTACH_ROUTES = [
       let host = { ...body.HostConfig };
       const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
       let { Labels } = body;
-      // Remove the DNS server if shoal itself set it on an earlier container. Tools that recreate a container copy this
-      // setting, but the new container may be on different networks.
+      // Remove the DNS server setting if it was copied from an earlier container to which shoal had added it. Tools
+      // that recreate a container copy its settings, but the new container may be on different networks.
       if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
       const ids: string[] = [];
       let answering: { id: string; gateway: string } | undefined;
@@ -85,9 +85,9 @@ export const ATTACH_ROUTES = [
           if (given.gateway !== "") answering ??= given;
         }
         if (answering) {
-          // Set the container's DNS server to the network's gateway, where shoal's DNS server listens. The engine's
-          // resolver then forwards unknown names there. This does not work with custom DNS servers or an ndots option,
-          // so container-dns.ts redirects the queries of those containers instead.
+          // Point the container's DNS at the network's gateway, where shoal's DNS server listens. Docker's embedded
+          // resolver then forwards unknown names to shoal. This does not work for containers with custom DNS servers or
+          // an ndots option; container-dns.ts handles those.
           const options = host.DnsOptions?.length
             ? host.DnsOptions
             : readEngineDns(context.ports.engineSocket).options;
@@ -180,10 +180,11 @@ function networksOf(body: z.infer<typeof createSchema>): string[] {
 }
 
 /**
- * A user's reference to a network that may be a cluster network. `network` is the name or ID to look up in the cluster:
- * what the user typed, or the cluster's ID if the user gave the engine's ID of the local bridge. `isBridge` is true if
- * this node has a bridge for the network. If the cluster network has been removed, the container must not be attached
- * to that leftover bridge.
+ * A network named by the user, which may be a cluster network.
+ * - `network` is the name or ID to look up in the cluster. It is normally the user's input. If the user gave the
+ *   engine's ID of the local bridge, it is the cluster network's ID instead.
+ * - `isBridge` is true if this node has a bridge for the network. The bridge may be left over from a removed cluster
+ *   network, and containers must then not be attached to it.
  */
 type ClusterRef = { network: string; isBridge: boolean };
 
@@ -202,8 +203,9 @@ async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef 
 }
 
 /**
- * Allocates an address and waits for the local bridge. Returns undefined if the cluster does not know the network.
- * @throws {ClusterError} not-found if the network was removed but its bridge still exists
+ * Allocates an address on the network, and waits until the network's bridge exists on this node. Returns undefined if
+ * the cluster does not know the network.
+ * @throws {ClusterError} with code `not-found` if the network was removed but its bridge still exists.
  */
 async function attach(
   context: ApiContext,
@@ -265,8 +267,8 @@ async function refuseMissingConfig(context: ApiContext, name: string | undefined
 }
 
 /**
- * Waits until the network's bridge exists on this node. Ignores a bridge that is about to be removed, either because it
- * belongs to an earlier network with the same name or because its last container has just left.
+ * Waits until the network's bridge exists on this node. A bridge that is about to be removed does not count. That is
+ * the case if it belongs to an earlier network with the same name, or if its last container has just left.
  */
 async function waitForBridge(
   context: ApiContext,
@@ -302,7 +304,8 @@ async function containerName(context: ApiContext, ref: string): Promise<string |
 
 /**
  * Waits for the engine's response, then reports whether the allocated addresses are now in use. Also updates this
- * node's DNS server, before the client gets the response and can start the container.
+ * node's DNS server. That must happen before the client gets the response, because the client may start the container
+ * immediately.
  */
 async function settleAttachments(
   context: ApiContext,
@@ -338,7 +341,7 @@ async function forward(
   return relayResponse(c, answer);
 }
 
-/** Returns the path including the client's API version, which determines how the engine reads the body. */
+/** Returns the request path including its API version prefix. The engine needs the version to interpret the body. */
 function requestPath(c: Context): string {
   return new URL(c.req.url).pathname;
 }

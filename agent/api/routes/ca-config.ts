@@ -24,7 +24,7 @@ import type { Vault } from "../../sealing/vault.ts";
 import { controlError } from "../../specs/request/problem.ts";
 
 const EXTERNAL_CAS_MAX = 16;
-/** Maximum number of times that an unfinished rotation can be replaced by a new one. */
+/** The maximum number of times that an unfinished root CA rotation can be replaced by a new rotation. */
 const REPLACED_MAX = 2;
 
 /** The CAConfig field of a request. */
@@ -46,8 +46,9 @@ export type CaDeps = {
   random: Random;
   nowMs(): number;
   /**
-   * Verifies that one of the external CAs at `urls` can sign a certificate for this manager that chains to `rootPem`.
-   * @throws {ClusterError} unavailable
+   * Verifies that one of the external CAs at `urls` can sign a certificate for this manager. The certificate must chain
+   * to `rootPem`.
+   * @throws {ClusterError} with code `unavailable` if none can.
    */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
 };
@@ -60,8 +61,8 @@ export type CaChange = {
 
 /**
  * Validates external CA entries and returns them in stored form.
- * @throws {ClusterError} invalid-argument for an unknown protocol, a URL that is not HTTPS, or an invalid root
- * certificate.
+ * @throws {ClusterError} with code `invalid-argument` for an unknown protocol, a URL that is not HTTPS, or an invalid
+ * root certificate.
  */
 export function externalCas(wanted: readonly ExternalCaRequest[] | undefined): ExternalCa[] {
   const refuse = (message: string) => new ClusterError("invalid-argument", message);
@@ -97,9 +98,9 @@ function rootsIn(pem: string): string {
 }
 
 /**
- * Returns the external CA entries to keep. If the request supplies a root's private key, the entries for that root are
- * dropped: the user wants the cluster to sign certificates itself, but `docker swarm ca` always sends the old entries
- * back. Swarm keeps such entries and continues to use them.
+ * Returns the external CA entries to keep. If the request includes a root CA's private key, the user wants the cluster
+ * to sign certificates itself, so that root's entries are dropped. This is necessary because `docker swarm ca` always
+ * sends the old entries back. Swarm, in contrast, keeps using them.
  */
 export function keptExternalCas(
   wanted: CaConfigRequest | undefined,
@@ -118,8 +119,8 @@ function isSameList(a: readonly ExternalCa[], b: readonly ExternalCa[] | undefin
 }
 
 /**
- * Returns the changes to the cluster object that the requested CAConfig requires.
- * @throws {ClusterError} invalid-argument or failed-precondition
+ * Returns the changes to make to the cluster object in order to apply the requested CAConfig.
+ * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the CAConfig cannot be applied.
  */
 export async function planCaChange(
   wanted: CaConfigRequest | undefined,
@@ -169,8 +170,8 @@ export async function planCaChange(
   else await verifyRootCa(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
     const next = sealRoot(ports.vault, root);
-    // The rotation being cancelled may already have issued node certificates under its new root. Start another rotation
-    // to move those nodes back to the current root.
+    // The cancelled rotation may already have issued node certificates signed by its new root CA. Start another
+    // rotation, so that those nodes get certificates from the current root again.
     if (caRotation?.isSigning) return beginRotation(root, { ...cluster, rootCa: next }, ports);
     return { set: { rootCa: next }, unset: caRotation ? ["caRotation"] : [] };
   }

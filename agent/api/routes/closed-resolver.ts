@@ -39,8 +39,8 @@ export async function withResolvConf<T extends HostConfig>(
   networks: readonly string[],
 ): Promise<T> {
   const { Binds, Dns, DnsOptions, DnsSearch, Mounts } = host;
-  // Remove any resolv.conf mount that shoal added to an earlier container. Tools that recreate a container copy its
-  // mounts, but that file is deleted with the old container.
+  // Remove any resolv.conf mount that was copied from an earlier container to which shoal had added it. Tools that
+  // recreate a container copy its mounts, but the mounted file is deleted with the old container.
   const mounts = (Mounts ?? []).filter(({ Source }) => !ports.resolvConfs.isOwn(Source ?? ""));
   const isChosen =
     Dns?.length !== 1 ||
@@ -56,7 +56,7 @@ export async function withResolvConf<T extends HostConfig>(
     isNonForwarding((await engine.version()).Version) &&
     (await Promise.all(networks.map(isInternal))).every(Boolean);
   if (!isNeeded) return Mounts ? { ...host, Mounts: mounts } : host;
-  // List the engine's resolver first, because it knows the networks that the container joins later.
+  // List Docker's embedded resolver first, because it also resolves names on networks that the container joins later.
   const text = resolvConf([ENGINE_RESOLVER, given.gateway], {
     search: DnsSearch ?? [],
     options: DnsOptions ?? [],

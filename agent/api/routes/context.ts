@@ -31,7 +31,8 @@ export function registryAuth(c: Context): string | undefined {
 /**
  * Checks that the current caller may make these changes, and proposes them to Raft. Errors use the format of Swarm's
  * control API.
- * @throws {ClusterError} forbidden, or any error of ApiDeps.propose
+ * @throws {ClusterError} with code `forbidden` if the caller may not make the changes. Errors from ApiDeps.propose are
+ * also thrown.
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
@@ -45,14 +46,14 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
   }
 }
 
-/** The maximum number of attempts at an update when the managers concurrently write to the same object. */
+/** How many times an update is attempted if it conflicts with the managers' own writes to the same object. */
 const PROPOSE_ATTEMPTS_MAX = 5;
 
 /**
- * Builds a change from the current state and proposes it to Raft, retrying on version conflicts. Managers also change
- * an object's version when they update its status. That must not fail the request, because the version that a client
- * sent stays valid until the spec itself changes (spec-versions.ts).
- * @throws {ClusterError} version-conflict if the spec was changed concurrently.
+ * Builds a change from the current state and proposes it to Raft, retrying on version conflicts. A status update by a
+ * manager also changes an object's version, but must not fail the request. The version that a client sent stays valid
+ * until the spec itself changes (spec-versions.ts).
+ * @throws {ClusterError} with code `version-conflict` if the spec was changed concurrently.
  */
 export async function proposeWithRetry(
   context: ApiContext,

@@ -7,8 +7,9 @@ import { createRecent } from "../../host/recent.ts";
 
 const NETWORK_IDS_MAX = 10_000;
 /**
- * Matches the NetworkID field of a container's endpoint in the engine's JSON. The lookahead for "EndpointID" excludes a
- * user's label named NetworkID: labels are sorted alphabetically, so a label named EndpointID can never follow it.
+ * Matches the NetworkID field of a container's endpoint in the engine's JSON. The lookahead for "EndpointID" avoids
+ * matching a user's label named NetworkID. Labels are sorted alphabetically, so a label named EndpointID never follows
+ * that label.
  */
 const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
@@ -43,9 +44,10 @@ export async function engineNetworkNames(
 }
 
 /**
- * Returns a function that reads the engine's response to a container list or inspect request, and replaces the ID of
- * each overlay network's local bridge with the cluster's network ID. Otherwise Compose would see mismatching IDs and
- * recreate the container. The replacement is textual, because parsing the JSON would round its 64-bit numbers.
+ * Returns a function that rewrites network IDs in the engine's container list and inspect responses. It replaces each
+ * local bridge's ID with the ID of the overlay network that the bridge implements. Otherwise Compose would see
+ * mismatching IDs and recreate the container. The function edits the response as text, because parsing the JSON would
+ * round 64-bit numbers.
  */
 export function createNetworkIdTranslator(engine: Engine): (response: Response) => Promise<string> {
   /** Maps the engine's network IDs to the IDs that clients see. The mapping never changes. */

@@ -1,7 +1,7 @@
 /**
  * Serves GET /events on a manager by merging cluster events into the engine's event stream. The engine's errors and
- * lines are relayed byte for byte, and the stream ends when the engine's does (`until`, or an engine restart). Past
- * events (`since`) from both sources are ordered by time.
+ * events are relayed byte for byte. The response ends when the engine's stream ends, which happens at the `until` time
+ * or when the engine restarts. Past events (`since`) from both sources are ordered by time.
  *
  * Source: Docker Engine API, SystemEvents; moby daemon/events/filter.go.
  */
@@ -22,8 +22,8 @@ export const EVENT_STREAMS_MAX = 256;
 /** Maximum events queued for a client. A slower client is disconnected, as the engine does. */
 const WAITING_MAX = 10_000;
 /**
- * How long cluster events replayed for `since` are delayed, so that older events replayed by the engine can be sent
- * first.
+ * When a client asks for past events (`since`), the cluster's past events are held back for this long. The delay lets
+ * the engine's older events be sent first.
  */
 const PAST_FLUSH_MS = 100;
 /** Longest engine line that is buffered whole. A longer line is forwarded in chunks. */
@@ -152,7 +152,7 @@ export function matches(event: ClusterEvent, filters: Filters): boolean {
 
 type Test = (event: ClusterEvent) => boolean;
 
-/** Returns a predicate that selects the past events to replay. If `since` is absent, it selects none. */
+/** Returns a predicate that selects the past events to replay. If `since` is absent, no events are selected. */
 function isSince(since: string | undefined, nowMs: number): Test {
   const sinceMs = since ? parseTime(since, nowMs) : undefined;
   return (event) => sinceMs !== undefined && event.atMs >= Math.floor(sinceMs);

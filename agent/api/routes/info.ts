@@ -185,8 +185,8 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
 }
 
 /**
- * Returns the warning that the cluster's feature level (the set of features that all managers support) is lower than
- * this binary's. This is normal during an upgrade.
+ * Returns a warning that the cluster's feature level is lower than this binary's, which is normal during an upgrade.
+ * The feature level identifies the features that all managers support.
  */
 function levelWarning(view: ClusterView): string {
   const old = oldManagers(view, OWN_LEVEL);
@@ -198,8 +198,7 @@ function levelWarning(view: ClusterView): string {
 }
 
 /**
- * Returns a warning if many nodes became unreachable at the same time, in which case the leader delays rescheduling
- * their tasks.
+ * Returns a warning if many nodes became unreachable at the same time. The leader then delays rescheduling their tasks.
  */
 function massDisconnectWarnings(view: ClusterView): string[] {
   const silent = massDisconnectedNodes(view);

@@ -92,7 +92,7 @@ async function streamLogs(
 
 /**
  * Returns true if the task's container has a TTY.
- * @throws {ClusterError} invalid-argument for a plugin task, which has no logs.
+ * @throws {ClusterError} with code `invalid-argument` for a plugin task, which has no logs.
  */
 function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   if (!PluginSpec) return ContainerSpec.TTY === true;
@@ -106,7 +106,7 @@ export type LogOptions = Omit<LogRequest, "kind" | "id"> & Pick<RenderOptions, "
 
 /**
  * Parses the query of a log request.
- * @throws {ClusterError} invalid-argument, with Docker's message
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if the query is invalid.
  */
 export function logOptions(query: (name: string) => string | undefined): LogOptions {
   const [stdout, stderr] = [isTruthy(query("stdout")), isTruthy(query("stderr"))];

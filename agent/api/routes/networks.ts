@@ -213,7 +213,8 @@ function withEnableIpv4(c: Context, shown: Json): Json {
 
 /** Renders the network's address usage, which only managers know. */
 async function statusOf(context: ApiContext, c: Context, network: Network): Promise<Json> {
-  // A path without a version means the engine's newest version, which is in the response header.
+  // If the path has no API version, use the engine's newest version, which the `Api-Version` response header already
+  // holds.
   const version = splitVersion(c.req.url).version ?? c.res.headers.get("Api-Version");
   if (version === null || isOlder(version, NETWORK_STATUS_SINCE)) return {};
   return (await readIfManager(context, (view) => renderNetworkStatus(view, network))) ?? {};
@@ -237,10 +238,12 @@ type Found =
 type Candidate = { ids: string[]; name: string; found: Found };
 
 /**
- * Finds a cluster network or a local engine network by ID, name or ID prefix. The names `bridge`, `host` and `none`
- * exist in both; they resolve to the engine's network unless the request has `scope=swarm`. A bridge left over from a
- * removed cluster network is never returned; it is removed when its last container leaves.
- * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous
+ * Finds a cluster network or a local engine network by ID, name or ID prefix.
+ *
+ * The names `bridge`, `host` and `none` exist in both places. They resolve to the engine's network unless the request
+ * has `scope=swarm`. A bridge left over from a removed cluster network is never returned. That bridge is removed when
+ * its last container leaves.
+ * @throws {ClusterError} with code `not-found` if no network matches, or `invalid-argument` if several match.
  */
 async function findAny(context: ApiContext, ref: string, scope: string): Promise<Found> {
   const isSwarmOnly = scope === "swarm";
@@ -282,7 +285,7 @@ async function findAny(context: ApiContext, ref: string, scope: string): Promise
 
 /**
  * Returns the network that `ref` identifies, trying the full ID, then the name, then an ID prefix.
- * @throws {ClusterError} not-found, or invalid-argument if the reference is ambiguous.
+ * @throws {ClusterError} with code `not-found` if no network matches, or `invalid-argument` if several match.
  */
 function choose(candidates: readonly Candidate[], ref: string): Found {
   if (ref === "") throw notFound(ref);
@@ -302,8 +305,9 @@ function choose(candidates: readonly Candidate[], ref: string): Found {
 }
 
 /**
- * Returns the cluster networks that a worker can show: networks with a bridge on this node, and attachable networks.
- * The worker asks the leader whether each bridge's network still exists, and assumes so if the leader is unreachable.
+ * Returns the cluster networks that a worker can show: attachable networks, and networks that have a bridge on this
+ * node. For each bridge, the worker asks the leader whether the network still exists. If the leader is unreachable, the
+ * worker assumes that it does.
  */
 async function clusterNetworksOfWorker(
   context: ApiContext,
@@ -370,8 +374,8 @@ async function localContainers(
 }
 
 /**
- * Removes the leftover bridge of a removed cluster network, which still occupies the name. Returns false if there is no
- * such bridge or containers are attached to it.
+ * Removes a bridge that was left behind by a removed cluster network and still uses its name. Returns false if there is
+ * no such bridge, or if containers are attached to it.
  */
 async function removeLeftoverBridge(context: ApiContext, name: string): Promise<boolean> {
   const local = checkShape(await context.engine.getJson("/networks"), z.array(engineNetworkSchema));

@@ -167,9 +167,9 @@ function matches(node: NodeObject, filters: Filters): boolean {
 }
 
 /**
- * Validates a filter's values against the allowed `words` and lowercases them, because they are case-insensitive in
- * Swarm.
- * @throws {ClusterError} invalid-argument
+ * Validates a filter's values against the allowed `words`, and returns them in lower case. Swarm ignores the case of
+ * these values.
+ * @throws {ClusterError} with code `invalid-argument` if a value is not allowed.
  */
 function enumFilterOf(
   filters: Filters,

@@ -10,7 +10,7 @@ import { imageReference } from "../../reconciler/container-spec.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
 import type { Engine } from "../../engine/client.ts";
 
-/** The first API version whose clients pin images themselves. */
+/** From this API version on, clients resolve image tags to digests themselves. */
 export const CLIENT_PINS_SINCE = "1.30";
 
 const distributionSchema = z.looseObject({

@@ -94,8 +94,9 @@ async function pruneCluster(context: ApiContext, isWanted: IsWanted): Promise<st
 }
 
 /**
- * Removes unused local networks one by one, instead of calling the engine's prune. The engine combines `label!` filters
- * with AND, so it could not exclude both the user's labels and the label that marks the bridges of cluster networks.
+ * Removes unused local networks one by one. The engine's prune cannot be used, because it combines `label!` filters
+ * with AND. It therefore cannot exclude both the labels that the user specified and the label on the bridges of cluster
+ * networks.
  */
 async function removeUnused(context: ApiContext, isWanted: IsWanted): Promise<string[]> {
   const filters = encodeURIComponent('{"type":["custom"],"dangling":["true"]}');

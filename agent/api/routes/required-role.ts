@@ -28,8 +28,8 @@ export async function requiredRole(
   const method = request.method === "HEAD" ? "GET" : request.method;
   const found = findLoaded(method, path) ?? (await loadMatcher())(method, path);
   const role = found?.role ?? "all";
-  // After an HTTP Upgrade the client can send arbitrary bytes, so it is never allowed on routes open to the viewer
-  // ("look") or operator ("run") role. Require the admin role ("all") instead.
+  // Require the admin role ("all") for an HTTP Upgrade on a route that viewers ("look") or operators ("run") may use.
+  // After an Upgrade, the client could send arbitrary bytes.
   return request.wantsUpgrade && (role === "look" || role === "run") ? "all" : role;
 }
 

@@ -1,6 +1,6 @@
 /**
- * Removes data that a non-admin user may not see from responses that were built without knowing the caller: responses
- * from the engine or from other nodes, and error messages.
+ * Removes data that a non-admin user may not see from API responses. This applies to responses that were built without
+ * knowing the user: those from the engine or other nodes, and error messages.
  */
 import { type Context, Hono, type MiddlewareHandler } from "hono";
 import { z } from "zod";
@@ -67,8 +67,8 @@ export function responseFilter(context: ApiContext): Hono {
 }
 
 /**
- * Removes the `limit` parameter from a non-admin user's request and returns its value, to be applied after filtering.
- * The engine would apply it before the hidden containers are filtered out.
+ * Removes the `limit` parameter from a non-admin user's request and returns its value. The caller applies the limit
+ * after it has filtered out hidden containers. The engine would apply the limit before that filtering.
  */
 function takeLimit(c: Context): number | undefined {
   const caller = currentCaller();
@@ -110,10 +110,13 @@ function pick(map: Record<string, unknown>, keys: ReadonlySet<string> | undefine
   return Object.fromEntries(Object.entries(map).filter(([key]) => keys?.has(key)));
 }
 
-/** Hides other stacks' objects in an error message, such as the service that already publishes a port. */
+/**
+ * Removes references to other stacks' objects from an error message. For example, a port conflict error may name
+ * another stack's service.
+ */
 async function redactError(context: ApiContext, c: Context): Promise<void> {
-  // Skip 404, whose message only repeats the name that the user sent, and 503, which means that the cluster state is
-  // unavailable.
+  // Two statuses need no redaction. A 404 message only repeats the name that the user sent. A 503 means that the
+  // cluster state is unavailable.
   if ([404, 503].includes(c.res.status)) return;
   const foreign = await readIfManager(context, foreignNames);
   if (!foreign) return;
@@ -147,7 +150,7 @@ export function redact(text: string, foreign: ReadonlySet<string>): string {
   );
 }
 
-/** Removes the findings of a `shoal net doctor` report that mention an object outside the caller's stacks. */
+/** Filters a `shoal net doctor` report. Removes each finding that mentions an object outside the caller's stacks. */
 export async function filterNetReport(
   { ports }: ApiContext,
   report: NetReport,

@@ -1,6 +1,6 @@
 /**
- * A route with its handler. The router, the role check and the OpenAPI document are all generated from these
- * declarations.
+ * The type of an API route with its handler. The router, the role check and the OpenAPI document are all generated from
+ * the declared routes.
  */
 import type { Context, Env } from "hono";
 import type { RouteDeclaration } from "../request/declaration.ts";

@@ -232,9 +232,9 @@ function freshName(view: ClusterView, context: ApiContext): string {
 }
 
 /**
- * Resolves the network references in a service spec, and calls `use` with the resolved spec and the same snapshot of
- * the cluster state.
- * @throws {ClusterError} not-found for an unknown network; forbidden for a local network.
+ * Resolves the network references in a service spec. Then calls `use` with the resolved spec and the view of the
+ * cluster state that was used to resolve it.
+ * @throws {ClusterError} with code `not-found` if a network is unknown, or `forbidden` if it is a local network.
  */
 async function readSpec<T>(
   context: ApiContext,

@@ -389,7 +389,8 @@ function isAvailability(text: string): text is NodeAvailability {
 }
 
 /**
- * Returns the cluster's feature level, and the managers whose older shoal version prevents the level from being raised.
+ * Returns the cluster's feature level. Also returns the managers that block raising the level because they run an older
+ * shoal version.
  */
 function levelBody(view: ClusterView) {
   return { cluster: clusterLevel(view), heldBackBy: oldManagers(view, OWN_LEVEL) };

@@ -155,7 +155,10 @@ function findStateful(view: ClusterView, ref: string): Service {
   );
 }
 
-/** Rejects a move without a target node, unless the slot's task is unassigned or its node is down or drained. */
+/**
+ * Rejects a slot move that names no target node. Such a move is allowed only if the slot's task has no node, or if its
+ * node is down or drained.
+ */
 function refuseUnpinning(view: ClusterView, service: Service, slot: number): void {
   const task = view.tasksByService(service.id).find((one) => one.slot === slot && shouldRun(one));
   const node = view.node(task?.nodeId ?? "");
@@ -167,8 +170,8 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
 }
 
 /**
- * Rejects moving a slot if its replacement task could not be scheduled on `node` (or, without `node`, on any node). The
- * move would stop the old task and leave the slot without a running one.
+ * Rejects a slot move if the replacement task could not be scheduled. Otherwise the move would stop the old task and
+ * leave the slot without a running task. Checks `node`, or all nodes if `node` is undefined.
  */
 function refuseUnschedulableMove(
   view: ClusterView,
@@ -225,8 +228,8 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
 }
 
 /**
- * Parses the number of one of the service's slots.
- * @throws {ClusterError} not-found
+ * Parses a slot number of the service.
+ * @throws {ClusterError} with code `not-found` if the service has no such slot.
  */
 function parseSlot(service: Service, text: string): number {
   const slot = Number(text);

@@ -32,8 +32,8 @@ import { route } from "./route.ts";
  */
 const DEPLOY_TRIES_MAX = 10;
 /**
- * The error codes after which a deployment is retried, because a concurrent change can cause them. If the cause is
- * permanent, the retry fails while it computes the changes.
+ * A deployment is retried after these error codes, because a concurrent change can cause them. If the error is
+ * permanent, the retry fails early, while it plans the deployment.
  */
 const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   "version-conflict",
@@ -46,8 +46,8 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set([
 /** Maximum concurrent registry lookups. */
 const PINS_AT_ONCE = 8;
 /**
- * The maximum number of JSON values in a request body, counting its files, variables and file contents. Each Compose
- * file is a single string and counts as one value.
+ * The maximum number of JSON values in a stack request body. Variables and referenced files count towards it. A Compose
+ * file counts as one value, because it is sent as a string.
  */
 const REQUEST_VALUES_MAX = 50_000;
 const RESOLVE_MODES = ["always", "changed", "never"] as const;
@@ -83,7 +83,7 @@ type DesiredStack = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
 
 /**
  * The size limit of a stack request. It is large because a request includes the contents of every referenced file, even
- * files that the cluster already stores.
+ * if the cluster already stores that file.
  */
 const STACK_BYTES_MAX = 16 * 1024 * 1024;
 

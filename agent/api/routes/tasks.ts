@@ -69,7 +69,7 @@ export const TASK_ROUTES = [
 
 /**
  * Returns the tasks that match the filters.
- * @throws {ClusterError} not-found if a filter names an unknown service or node.
+ * @throws {ClusterError} with code `not-found` if a filter names an unknown service or node.
  */
 function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
   const serviceIds = filters.get("service")?.map((ref) => findScopedService(view, ref).id);

@@ -129,8 +129,8 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
 }
 
 /**
- * Handles an upgrade request for a node that the API proxy (../remote) did not forward. This happens only if this node
- * is not a manager, or is not ready yet.
+ * Rejects an upgrade request that the API proxy (../remote) should have forwarded to another node. The proxy fails to
+ * forward only if this node is not a manager or is not ready yet.
  */
 async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
   await ports.read((view) => view.index);

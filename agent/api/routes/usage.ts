@@ -102,8 +102,9 @@ async function visibleTasks(
 }
 
 /**
- * Keeps only the tasks of one service in each node's usage.
- * @throws {ClusterError} not-found, or invalid-argument if the service reference is ambiguous.
+ * Filters each node's usage down to the tasks of one service.
+ * @throws {ClusterError} with code `not-found` if the service does not exist, or `invalid-argument` if `ref` is
+ * ambiguous.
  */
 function onlyService(
   ports: ApiContext["ports"],

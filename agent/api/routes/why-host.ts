@@ -69,7 +69,7 @@ export function unreachableNodeNotes(
   });
 }
 
-/** Returns a note for each node that has one of these tasks and whose engine is down. */
+/** Returns a note for each node whose Docker Engine is down. Only the nodes of `tasks` are checked. */
 export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): string[] {
   const byNode = Map.groupBy(tasks, ({ nodeId = "" }) => view.node(nodeId));
   return [...byNode].flatMap(([node, here]) => {
@@ -115,8 +115,8 @@ function describeDownTimeout({ spec, status }: NodeObject): string {
 }
 
 /**
- * Explains the rescheduling rule for tasks on a down node, or returns undefined if they are rescheduled at once.
- * `atHome` is a task whose slot is pinned to that node, if there is one.
+ * Explains why a service's tasks on a down node are not rescheduled immediately. Returns undefined if they are.
+ * `atHome` is a stateful task that is pinned to that node, if there is one.
  */
 function describeReschedulingRule(
   { spec }: Service,

@@ -35,7 +35,10 @@ export type WhyReport = {
   id: string;
   name: string;
   summary: string;
-  /** Obstacles other than scheduling, such as a paused update, a restart delay or zero replicas. */
+  /**
+   * Reasons other than scheduling that keep tasks from running, such as a paused update, a restart delay or zero
+   * replicas.
+   */
   notes: string[];
   /**
    * Unscheduled tasks, grouped by reason. `nodes` is empty if the tasks are waiting for something other than a node.
@@ -56,7 +59,10 @@ export type WhyReport = {
 
 const FAILURES_MAX = 20;
 
-/** @throws {ClusterError} not-found, or invalid-argument if an ID prefix is ambiguous. */
+/**
+ * @throws {ClusterError} with code `not-found` if no service or task matches `ref`, or `invalid-argument` if an ID
+ * prefix is ambiguous.
+ */
 export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyReport {
   const found = serviceOrTask(view, ref);
   const { task } = found;

@@ -19,7 +19,10 @@ import { type Backup, decodeBackup, encodeBackup, unlockKeyIn } from "../../node
 
 export type BackupFlags = { output?: string; passphraseFile?: string };
 
-/** @throws {ClusterError} if the agent rejects the request or the file cannot be written. */
+/**
+ * Downloads a backup of the cluster, and writes it to a file or to standard output.
+ * @throws {ClusterError} if the agent rejects the request or the file cannot be written.
+ */
 export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<void> {
   const passphrase = readPassphrase(flags.passphraseFile);
   const isToStdout = flags.output === "-";
@@ -57,7 +60,10 @@ export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<voi
   }
 }
 
-/** Returns the file's first line. @throws {ClusterError} invalid-argument if it is empty or unreadable. */
+/**
+ * Returns the file's first line.
+ * @throws {ClusterError} with code `invalid-argument` if that line is empty or the file is unreadable.
+ */
 export function readPassphrase(path: string | undefined): string | undefined {
   if (path === undefined) return undefined;
   let text: string;

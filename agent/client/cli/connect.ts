@@ -27,7 +27,7 @@ export async function connect(
 
 /**
  * Returns the local socket for a command that acts only on this host.
- * @throws {ClusterError} failed-precondition if another endpoint is selected.
+ * @throws {ClusterError} with code `failed-precondition` if another endpoint is selected.
  */
 export function localSocket(command: string, flags: EndpointFlags): string {
   const { target, selectedBy } = resolveEndpoint(flags, process.env);

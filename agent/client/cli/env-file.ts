@@ -21,7 +21,8 @@ const NAME = new RegExp(
 
 /**
  * Parses the text of a `.env` file.
- * @throws {ClusterError} `invalid-argument` with the line number. Errors omit values, which may be passwords.
+ * @throws {ClusterError} with code `invalid-argument` if a line is invalid. The message gives the line number but no
+ * values, because they may be passwords.
  */
 export function parseEnvFile(
   text: string,

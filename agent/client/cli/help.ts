@@ -55,8 +55,8 @@ export const PAGES: Record<Topic, string> = {
 };
 
 /**
- * Prints a manual page, a command's usage, or both if the name matches both.
- * @throws {ClusterError} not-found, suggesting the closest name.
+ * Prints the manual page or the command usage with the given name. Prints both if both exist.
+ * @throws {ClusterError} with code `not-found` if neither exists. The error suggests the closest name.
  */
 export function printHelp(program: Command, words: readonly string[]): void {
   const [name] = words;

@@ -52,9 +52,10 @@ type Credentials = {
 };
 
 /**
- * Returns X-Registry-Auth values for the registries of `images`, keyed by registry. Other registries are not looked
- * up: their helpers may fail or prompt, and the cluster has no use for their credentials.
- * @throws {ClusterError} invalid-argument if config.json is unreadable or a required helper fails.
+ * Returns the X-Registry-Auth value for each registry that `images` use. Other registries are skipped, because the
+ * cluster does not need their credentials and their helpers may fail or prompt.
+ * @throws {ClusterError} with code `invalid-argument` if config.json is unreadable or a required credential helper
+ * fails.
  */
 export function registryAuths(
   images: readonly string[],
@@ -100,8 +101,8 @@ function authsFromEnv(env: Env): Auths {
 }
 
 /**
- * Finds the key for a registry in a map from config.json, where a key may be a host name or a URL. If several keys
- * match, the key that `docker login` would write is preferred.
+ * Finds a registry's key in a map from Docker's config.json. A key may be a host name or a URL. If several keys match,
+ * prefers the one that `docker login` would write.
  */
 function keyFor(entries: object | null | undefined, registry: string): string | undefined {
   const keys = Object.keys(entries ?? {}).filter((key) => registryOf(key) === registry);

@@ -222,7 +222,7 @@ const SETTLED = ["scheduled", "completed", "running"];
 
 /**
  * Waits for the stack's services to converge.
- * @throws {ClusterError} `failed-precondition` if an update failed; `deadline` if --timeout expires.
+ * @throws {ClusterError} with code `failed-precondition` if an update failed, or `deadline` if --timeout expires.
  */
 async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
   if (flags.detach === true) return;
@@ -267,7 +267,10 @@ function progressOf(one: StackDetails["Services"][number]): string {
 const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
 /** When a plan is printed, values longer than this are shortened to the part where the old and new value differ. */
 const VALUE_LENGTH_MAX = 80;
-/** A shortened value keeps this many characters from its start, and this many before the first difference. */
+/**
+ * A shortened value keeps this many characters at its start. It keeps the same number of characters before the first
+ * position at which the old and new value differ.
+ */
 const VALUE_HEAD_LENGTH = 20;
 
 /** Renders the changes that a deployment would make or, if `isDone` is true, the changes that it has made. */
@@ -279,8 +282,8 @@ export function renderPlan(answer: PlanResponse, isDone = false): string {
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
     const fields = change.Fields ?? [];
     for (const { Path, From, To } of fields) {
-      // A changed list item appears as a removal and an addition with the same path. Collect all values with that path,
-      // so that a shortened value still shows how it differs from the others.
+      // A changed list item appears twice with the same path: as a removal and as an addition. Collect all values at
+      // that path, so that shortening a value keeps the part that differs from the others.
       const beside = fields.filter((other) => other.Path === Path);
       const texts = beside.flatMap((other) => [other.From, other.To]).map(textOf);
       const shown = arrow(shortened(textOf(From), texts), shortened(textOf(To), texts));

@@ -115,8 +115,8 @@ export async function runTop(api: ClusterApi): Promise<void> {
 }
 
 /**
- * Fetches the cluster's resource usage. Returns undefined on failure, without a message, because the screen already
- * shows when the manager is unreachable.
+ * Fetches the cluster's resource usage. On failure it returns undefined and prints nothing, because the screen already
+ * reports an unreachable manager.
  */
 async function usesOf(api: ClusterApi): Promise<UsageIndex | undefined> {
   try {

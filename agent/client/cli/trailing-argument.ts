@@ -2,9 +2,10 @@
 import { ClusterError } from "../../../core/errors.ts";
 
 /**
- * Returns the positional argument `given`. If it is missing, removes the last item from the option's `values` and
- * returns that instead: a variadic option consumes all following words, including a name written last.
- * @throws {ClusterError} `invalid-argument` if the option would be left without a value.
+ * Returns a command's trailing positional argument, normally `given`. A variadic option consumes all following words,
+ * including that argument. So if `given` is undefined, the last item is removed from the option's `values` and
+ * returned.
+ * @throws {ClusterError} with code `invalid-argument` if the option would be left without a value.
  */
 export function takeTrailingArgument(
   given: string | undefined,

@@ -6,7 +6,11 @@ import { print } from "./print.ts";
 
 export type UiFlags = { readOnly?: boolean; port: string };
 
-/** @throws {ClusterError} invalid-argument for an invalid port; unavailable if the cluster is unreachable. */
+/**
+ * Runs `shoal ui`, which serves the web console.
+ * @throws {ClusterError} with code `invalid-argument` if the port is invalid, or `unavailable` if the cluster is
+ * unreachable.
+ */
 export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void> {
   const port = Number(flags.port);
   if (!/^\d{1,5}$/.test(flags.port) || port > 65_535) {

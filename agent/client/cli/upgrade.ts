@@ -64,7 +64,11 @@ type UpgradeRun = {
   isLocking: boolean;
 };
 
-/** @throws {ClusterError} naming the first host that failed and the reason. Later hosts are not changed. */
+/**
+ * Upgrades the shoal binary on the cluster's hosts.
+ * @throws {ClusterError} if a host fails to upgrade. The error names the host and the reason. The remaining hosts are
+ * not changed.
+ */
 export async function upgradeCluster(api: ApiClient, flags: UpgradeFlags): Promise<void> {
   const program = await readBinary(flags.to);
   const level = await clusterLevelOf(api);
@@ -99,7 +103,10 @@ async function readBinary(path: string): Promise<BinaryFile> {
   }
 }
 
-/** Checks the binary locally before any upload. A binary for another architecture is checked by its target hosts. */
+/**
+ * Checks the binary on this machine before it is uploaded. A binary for another architecture cannot run here, so the
+ * target hosts check it instead.
+ */
 async function checkBinaryLocally(
   path: string,
   { bytes }: BinaryFile,
@@ -281,7 +288,8 @@ async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed):
   const { id, name, report } = host;
   if (!report) return;
   let wish: ActivateRequest | undefined;
-  // Skip the upload if the host is already trying out this binary, because an interrupted `shoal upgrade` activated it.
+  // Skip the upload if the host is already running this binary on probation. This happens after an interrupted `shoal
+  // upgrade`.
   if (!isTrying(report) || report.trial?.sha256 !== program.sha256) {
     wish = { ...(await carrier.upload(id, report, progressOf(name))), level };
     if (host.role === "manager") await waitForSpareQuorum(site, host);

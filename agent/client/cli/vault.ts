@@ -10,7 +10,10 @@ const POLL_MS = 250;
  */
 const WAIT_MS = 120_000;
 
-/** @throws {ClusterError} if the agent rejects the request; deadline if the rotation does not finish in time. */
+/**
+ * @throws {ClusterError} if the agent rejects the request, or with code `deadline` if the key rotation does not finish
+ * in time.
+ */
 export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
   await api.request("/shoal/v1/vault/rotate", { method: "POST" });
   if (flags.detach === true) return;

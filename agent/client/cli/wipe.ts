@@ -15,8 +15,9 @@ export type WipeFlags = { dataDir: string; socket: string; engine: string; force
 const NOTHING: Leftovers = { containers: [], networks: [] };
 
 /**
- * Wipes the host and lists on standard error the objects that could not be removed.
- * @throws {ClusterError} failed-precondition, before any change, if something may still be in use.
+ * Wipes the host, and prints the objects that could not be removed to standard error.
+ * @throws {ClusterError} with code `failed-precondition` if something may still be in use. Nothing has been changed in
+ * that case.
  */
 export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<void> {
   const { dataDir, socket, engine } = flags;

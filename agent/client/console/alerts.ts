@@ -121,7 +121,8 @@ function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[]
       },
     ];
   }
-  // A ready node has a message only for a wrong clock or unreachable tasks (core/dispatcher/sessions.ts).
+  // A ready node has a status message in only two cases: its clock is wrong, or its tasks are unreachable
+  // (core/dispatcher/sessions.ts).
   if (node.state === "ready" && node.message !== "") {
     const isClock = node.message.startsWith(STATUS_TEXTS.clockSkewPrefix);
     return [
@@ -159,8 +160,8 @@ function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[]
 }
 
 /**
- * Finds the tasks that should be running but are not known to be. `starting` lists those on reachable hosts. `unheard`
- * lists those on unreachable hosts (`silent`) that have not been replaced.
+ * Finds the tasks that should be running but are not confirmed to be running. In the result, `starting` holds such
+ * tasks on reachable hosts. `unheard` holds such tasks on unreachable hosts (`silent`), unless they have been replaced.
  */
 function missingOf(
   tasks: readonly OverviewTask[],

@@ -28,7 +28,10 @@ export async function loadAssets(): Promise<Map<string, Asset>> {
   );
 }
 
-/** Returns each asset as base64-encoded gzip, by file name. @throws {Error} with the bundler's messages. */
+/**
+ * Returns the web console's assets by file name, each gzipped and base64-encoded.
+ * @throws {Error} if bundling fails. The error contains the bundler's messages.
+ */
 export async function bundlePage(): Promise<Record<string, string>> {
   const root = join(import.meta.dir, "page");
   const result = await Bun.build({

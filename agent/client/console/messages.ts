@@ -46,7 +46,7 @@ export type ManagersResponse = {
 export type NetworkUsage = {
   networks: { id: string; name: string; subnet: string; addresses: number; free: number }[];
   nodes: NodeConnections[];
-  /** If connection counts are unavailable, the reason. */
+  /** The reason why connection counts are unavailable, if they are. */
   problem?: string;
 };
 
@@ -78,8 +78,8 @@ export type StackForm = { text: string; env: Record<string, string> };
 /** A stack's Compose file. `text` is empty if the stack was deployed from several files. */
 export type StackFile = { text: string };
 /**
- * A preview of a deployment. Passing `token` to the deployment applies exactly these changes. It is absent if nothing
- * would change.
+ * A preview of a stack deployment. Pass `token` to the deploy request to apply exactly these changes. `token` is absent
+ * if nothing would change.
  */
 export type DeployPlan = StackPlan & { token?: string };
 

@@ -22,7 +22,7 @@ import { createWatch } from "./watch.ts";
 const FOLLOWERS_MAX = 64;
 /** A tab that falls this many updates behind is disconnected, and reloads the full state. */
 const UPDATES_WAITING_MAX = 100;
-/** Large enough for a Compose file and its variables as JSON. */
+/** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 const TAIL_MAX = 5_000;
 
@@ -154,8 +154,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
 async function accessOf(api: ClusterApi): Promise<Access> {
   const answer = await api.call("/shoal/v1/access");
   const text = await textOf(answer);
-  // Older agents lack this route and have only two roles, which the status reveals: a viewer gets 403 and an admin gets
-  // 404.
+  // Older agents lack this route and have only two roles. The HTTP status reveals the role: a viewer gets 403 and an
+  // admin gets 404.
   if (answer.status === 403) return "look";
   if (answer.status === 404) return "all";
   if (!answer.ok) throw new ClusterError("docker", messageOf(text));

@@ -29,8 +29,8 @@ export function createWatch(api: ClusterApi): Watch {
   let fullAtMs = Number.NEGATIVE_INFINITY;
 
   /**
-   * Checks for hosts with a nearly full disk or memory. This queries every host, so it runs in the background, where a
-   * slow host cannot delay the once-per-second poll.
+   * Checks for hosts whose disk or memory is nearly full. The check queries every host. It runs in the background, so
+   * that a slow host cannot delay the once-per-second poll.
    */
   const lookForFull = async () => {
     if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
@@ -103,7 +103,7 @@ export function createWatch(api: ClusterApi): Watch {
   };
 }
 
-/** Returns the objects that differ from `known`, and records them in `known`. */
+/** Returns the objects that have changed since they were last recorded in `known`, and updates `known`. */
 export function changesOf(known: Known, parts: Parts): Update {
   const update: Record<string, Record<string, unknown>> = {};
   for (const kind of KINDS) {

@@ -19,8 +19,8 @@ export type NodeCall = {
 };
 
 /**
- * Determines from an error message which agent is too old for the request: the manager that this client is connected to
- * (`here`), the leader, or the target node. Older versions send no error code, so the text is matched.
+ * Determines which agent is too old for the request. `here` is the manager that this client is connected to, and `node`
+ * is the target node. The error text is matched, because older versions send no error code.
  */
 function findTooOld(message: string): "here" | "leader" | "node" | undefined {
   const { unknownRoute, streamsUnsupported, routeNotServed, nodeTooOld } = PEER_ERROR_TEXTS;
@@ -30,7 +30,8 @@ function findTooOld(message: string): "here" | "leader" | "node" | undefined {
 }
 
 /**
- * Thrown when a node rejects a request, which is final. Other errors may be connection failures that can be retried.
+ * Thrown when a node rejects a request. Do not retry after this error. Other errors may be connection failures, which
+ * can be retried.
  */
 export class NodeRejectedError extends Error {
   override name = "NodeRejectedError";
@@ -46,7 +47,7 @@ export type NodeCalls = {
   /**
    * Sends a request to a node and returns the parsed response.
    * @throws {NodeRejectedError} if the node rejects the request.
-   * @throws {ClusterError} `unavailable` if a retry may help.
+   * @throws {ClusterError} with code `unavailable` if the failure is temporary.
    */
   call(nodeId: string, call: NodeCall): Promise<unknown>;
   report(nodeId: string, patch?: string): Promise<BinaryReport>;

@@ -31,8 +31,8 @@ export type Uploader = {
 };
 
 /**
- * Creates an uploader for the binary `program`. Nodes that currently run the binary `known` receive only a diff against
- * it. `known` is read when it is first needed.
+ * Creates an uploader for the new binary, `program`. If a node currently runs the binary `known`, it receives only the
+ * difference between the two. `known` is read when it is first needed.
  */
 export function createUploader(
   calls: NodeCalls,

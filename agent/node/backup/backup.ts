@@ -68,7 +68,10 @@ export type Backup = {
   dataKeys: readonly DataKey[];
 };
 
-/** Encodes a backup file. @throws {ClusterError} invalid-argument if the passphrase is too short. */
+/**
+ * Encodes a backup file.
+ * @throws {ClusterError} with code `invalid-argument` if the passphrase is too short.
+ */
 export function encodeBackup(
   backup: Omit<Backup, "header"> & { header: Omit<BackupHeader, "encryption"> },
   passphrase?: string,
@@ -99,15 +102,19 @@ export function encodeBackup(
   return sealed(head, [...body, cipher.getAuthTag()]);
 }
 
-/** Verifies the checksum and returns the header. @throws {ClusterError} invalid-argument, failed-precondition. */
+/**
+ * Verifies the checksum and returns the header.
+ * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the backup is unusable.
+ */
 export function readBackupHeader(data: Uint8Array): BackupHeader {
   return split(data).header;
 }
 
 /**
  * Verifies and decodes a backup file.
- * @throws {ClusterError} invalid-argument if the file is not a backup or is corrupt, or if the passphrase is missing or
- * wrong; failed-precondition for a newer format.
+ * @throws {ClusterError} with code `invalid-argument` if the file is not a backup or is corrupt, or if the passphrase
+ * is missing or wrong.
+ * @throws {ClusterError} with code `failed-precondition` if the file has a newer format.
  */
 export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
   const { header, head, body, format } = split(data);
@@ -125,7 +132,10 @@ export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
   return { header, snapshot, dataKeys };
 }
 
-/** Returns the unlock key stored in the backup, or undefined if autolock is off. @throws {ClusterError} */
+/**
+ * Returns the unlock key stored in the backup, or undefined if autolock is off.
+ * @throws {ClusterError} if the key cannot be read.
+ */
 export function unlockKeyIn({ snapshot, dataKeys }: Backup): string | undefined {
   const { index, rows: bodies } = decodeSnapshot(snapshot);
   const rows = createMemoryRows();

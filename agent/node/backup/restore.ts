@@ -36,8 +36,8 @@ import { createCertificateSigner } from "../../sealing/certificate-signer.ts";
 import { openByKeys } from "../../sealing/vault.ts";
 
 /**
- * How far above the backup's Raft index a restored log starts. It exceeds the number of changes that a cluster makes
- * after its last backup, so object versions are never reused.
+ * A restored Raft log starts this many entries above the backup's index. The gap is larger than the number of changes
+ * that a cluster makes after its last backup, so object versions are never reused.
  */
 const INDEX_GAP = 1_000_000;
 const SNAPSHOT_PIECE_BYTES = 512 * 1024;
@@ -56,7 +56,8 @@ export type Restored = {
 };
 
 /**
- * Builds the restored state in memory. @throws {ClusterError} failed-precondition if the backup has no cluster object.
+ * Builds the restored state in memory.
+ * @throws {ClusterError} with code `failed-precondition` if the backup has no cluster object.
  */
 export async function restoreCluster(input: {
   backup: Backup;
@@ -118,8 +119,8 @@ export async function restoreCluster(input: {
 }
 
 /**
- * Removes the cluster's references to data keys that are not in the backup. This cancels a key rotation that was in
- * progress.
+ * Removes the cluster's references to encryption keys that are not in the backup. This cancels any key rotation that
+ * was in progress.
  */
 function withKnownKeys({ dataKeys, ...cluster }: Cluster, backup: Backup): Cluster {
   const isKnown = (id: string | undefined) => backup.dataKeys.some((key) => key.id === id);
@@ -148,7 +149,8 @@ function demoted(node: NodeObject, index: RaftIndex, nowMs: UnixMs): NodeObject 
 
 /**
  * Recreates raft.db from state.db for a sole manager that has lost its log. Returns the last applied index.
- * @throws {ClusterError} failed-precondition if state.db has no cluster object; other codes if it is corrupt.
+ * @throws {ClusterError} with code `failed-precondition` if state.db has no cluster object, or with another code if the
+ * file is corrupt.
  */
 export function writeLogFromState(
   dataDir: string,

@@ -1,9 +1,9 @@
 /**
- * Schedules the renewal of this node's certificate: between 50% and 80% of its lifetime, and when the root CA is
- * rotated. Also updates the trusted roots (core/ca/root-rotation.ts).
+ * Renews this node's certificate at 50% to 80% of its lifetime, and whenever the root CA is rotated. Also updates the
+ * trusted roots (core/ca/root-rotation.ts).
  *
- * A failed renewal is retried with back-off, is reported by `status()`, and has no effect until the certificate
- * expires. An expired certificate can still be used to request its replacement (net/rpc/tls.ts).
+ * A failed renewal is retried with back-off and reported by `status()`. The failure is harmless until the certificate
+ * expires. Even an expired certificate can be used to request its replacement (net/rpc/tls.ts).
  */
 import { X509Certificate } from "node:crypto";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -45,7 +45,7 @@ export type CertificateStatus = {
 export type CertificateRenewer = {
   /**
    * Gets a new key and certificate, starts using them, and returns the certificate's role.
-   * @throws {ClusterError} the managers' error.
+   * @throws {ClusterError} if the request to the managers fails.
    */
   renew(): Promise<NodeRole>;
   /** Schedules the renewal of the current certificate, replacing any earlier schedule. */
@@ -69,8 +69,8 @@ export type CertificateDeps = {
   /** Saves the new key and certificate, and switches all of the node's components to them. */
   use(next: TlsIdentity, role: NodeRole): void;
   /**
-   * Called once the new certificate is in use. The node must then reconnect, because managers learn a node's latest
-   * certificate, and so the progress of a root rotation, from its connections.
+   * Called once the new certificate is in use. The node must then reconnect, because managers see a node's certificate
+   * only on its connections. They need to see it to track the progress of a root CA rotation.
    */
   onChanged(): void;
   exclusive<T>(run: () => Promise<T>): Promise<T>;

@@ -35,7 +35,10 @@ const PROOF_PAUSE_MS_MAX = 60_000;
 const PROOF_TIMEOUT_MS = 10_000;
 /** Interval between checks for a jump of the host's clock. */
 const CHECK_PERIOD_MS = 10_000;
-/** The smallest change between two checks that counts as a jump of the clock. Gradual NTP adjustment stays below it. */
+/**
+ * The clock counts as having jumped if it shifts by at least this much between two checks. Gradual NTP adjustments are
+ * smaller.
+ */
 const SET_MS_MIN = 5_000;
 const PERSIST_PERIOD_MS = 3_600_000;
 const AGREE_PAUSE_MS_MIN = 60_000;
@@ -52,13 +55,13 @@ export type NodeClock = {
   /** Returns the estimated time if another node has confirmed it, and otherwise the last time stored on disk. */
   confirmedMs(): UnixMs;
   /**
-   * Resets the estimate, using the time stored on disk (or else the certificate's start date) as a lower bound. Returns
-   * `tls` with the offset of the host's clock attached.
+   * Resets the estimate of the cluster time. Its lower bound is the time stored on disk, or the certificate's start
+   * date if none is stored. Returns `tls` with the offset of the host's clock attached.
    */
   begin(tls: TlsIdentity): TlsIdentity;
   /**
-   * Like `connectRpc`, but validates certificates against the estimated time. On a worker, it also corrects the
-   * estimate from the manager's time.
+   * Like `connectRpc`, but validates certificates against the estimated cluster time instead of the host's clock. On a
+   * worker, it also uses the manager's time to correct that estimate.
    */
   connect(options: ConnectOptions): Promise<RpcConnection>;
   stop(): void;
@@ -111,8 +114,8 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
   };
 
   /**
-   * Asks the other managers for their time, and adopts the time that most managers agree on. `ownAheadMs` is this
-   * manager's own vote: how far its clock is ahead of the current estimate.
+   * Asks the other managers for their time, and adopts the time that most managers agree on. This manager votes too:
+   * `ownAheadMs` is how far its clock is ahead of the estimated cluster time.
    */
   const agree = async (others: ManagerAddress[], ownAheadMs: number) => {
     const tls = ports.tls();
@@ -152,8 +155,8 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
     log.info({ byMs: Math.round(jumpMs) }, "Detected a jump of this host's system clock");
     if (!ports.tls()) return;
     if (isAlone()) time.lowerFloor(Date.now());
-    // If no other node has confirmed the time, or this is the only manager, trust the host's clock unless it is now
-    // earlier than the last stored time.
+    // Trust the host's clock if this is the only manager, or if no other node has confirmed the time. Even then, never
+    // go back before the last stored time.
     if (!time.isHeard() || isAlone()) {
       if (Date.now() >= time.floorMs()) change(0);
       else change(Date.now() - time.floorMs(), true);
@@ -258,8 +261,8 @@ function createTimeEstimate(ports: ClockDeps) {
       floorMs = Math.min(floorMs, timeMs);
     },
     acceptProof: (fromMs: UnixMs, untilMs: UnixMs) => {
-      // The CA-signed time may be earlier than the previous lower bound, because that bound may have been stored while
-      // the clock was wrong.
+      // Accept the CA-signed time even if it is earlier than the stored lower bound on the current time. That bound may
+      // have been stored while the clock was wrong.
       floorMs = fromMs;
       keepAtMs = 0;
       believe(untilMs);
@@ -268,8 +271,8 @@ function createTimeEstimate(ports: ClockDeps) {
 }
 
 /**
- * Returns a function that checks the estimated time against a timestamp signed by the cluster's CA. It sends one
- * request at a time, with back-off.
+ * Returns a function that checks this node's estimate of the cluster time against a timestamp signed by the cluster's
+ * CA. The function sends one request at a time, with back-off.
  */
 function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) {
   /** Number of consecutive requests that did not change the estimated time. It determines the back-off. */
@@ -307,7 +310,7 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
   };
 }
 
-/** Describes a wrong clock for logs and `docker info`. */
+/** Returns a message for logs and `docker info` that says how far off the host's clock is. */
 export function describeClock({ aheadMs, isGuess }: ClockError): string {
   const of = isGuess ? "the last time recorded on it" : "the cluster's time";
   return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, compared with ${of}: set it, and keep it synchronized (NTP)`;

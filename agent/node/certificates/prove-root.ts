@@ -20,7 +20,7 @@ const CLUSTER_ID = "trial";
 
 /**
  * Checks that certificates issued by this CA can establish a TLS connection between nodes.
- * @throws {ClusterError} invalid-argument if they cannot.
+ * @throws {ClusterError} with code `invalid-argument` if they cannot.
  */
 export async function verifyRootCa(ca: CertificateAuthority): Promise<void> {
   const identity = async (role: NodeRole): Promise<TlsIdentity> => {

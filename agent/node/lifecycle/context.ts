@@ -89,7 +89,10 @@ export type LifecycleDeps = {
     member: Member,
     parts: { manager: Manager; rpc: ManagerRpc },
   ): ManagerServices;
-  /** Opens the manager's RPC port. @throws {ClusterError} unavailable if that fails. */
+  /**
+   * Opens the manager's RPC port.
+   * @throws {ClusterError} with code `unavailable` if the port cannot be opened.
+   */
   listen(member: Member, options: ListenOptions): Promise<ManagerServer & { close(): unknown }>;
 };
 
@@ -181,8 +184,9 @@ export function updateIdentity(
 }
 
 /**
- * Updates the identity in memory immediately, and writes it to node.json with retries instead of throwing. A full disk
- * must not stop the node, so use this for information that the node can learn again after a restart.
+ * Updates the node's identity in memory immediately, and then writes it to node.json. A failed write is retried and
+ * does not throw, because a full disk must not stop the node. Use this only for information that the node can learn
+ * again after a restart.
  */
 export function updateIdentityBestEffort(
   life: Lifecycle,
@@ -211,7 +215,7 @@ export function storeManagers(life: Lifecycle, member: Member, managers: Manager
   updateIdentityBestEffort(life, member, { ...identity, managers });
 }
 
-/** Stores in node.json the list of Raft members that the leader last sent (`named`). */
+/** Saves the leader's latest list of Raft members (`named`) in node.json. */
 export function storeRaftMembers(life: Lifecycle, member: Member, named: NamedManagers): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
   updateIdentityBestEffort(life, member, { ...member.identity, named });

@@ -1,9 +1,9 @@
 /**
- * The common sequence for entering a cluster. Init, join and restore each supply their specific steps as a `Recipe`.
- * Every step registers its rollback, so a failure leaves no running component and no file.
+ * The steps that init, join and restore share when a node enters a cluster. Each of the three supplies its own extra
+ * steps as a `Recipe`. Every step registers a rollback, so a failure leaves no running components or files behind.
  *
  * If the agent crashes before node.json is written, the next start cleans up. If it crashes later, the next start
- * completes the sequence.
+ * completes the remaining steps.
  */
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
@@ -22,7 +22,7 @@ import type { Identity, Member } from "./state.ts";
 export type Recipe = {
   addresses: NodeAddresses;
   /**
-   * Obtains the node's certificate. The reconciler, mesh and DNS threads are started before this call, so the node is
+   * Obtains the node's certificate. The reconciler, mesh and DNS threads start before this call, so that the node is
    * usable as soon as the cluster knows about it.
    */
   certify(): Promise<Certified> | Certified;
@@ -41,8 +41,8 @@ export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
 };
 
 /**
- * Enters a cluster by running the steps of the init, join or restore `recipe`. @throws {ClusterError} if a step fails,
- * after rolling everything back.
+ * Makes this node a cluster member by running the steps in `recipe`, which describes an init, join or restore.
+ * @throws {ClusterError} if a step fails. All steps are rolled back first.
  */
 export async function enterCluster(
   life: Lifecycle,

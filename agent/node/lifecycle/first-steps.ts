@@ -9,7 +9,10 @@ import type { Member } from "./state.ts";
 
 const LEADER_TIMEOUT_MS = 10_000;
 
-/** Resolves once this manager is the leader. @throws {ClusterError} after LEADER_TIMEOUT_MS. */
+/**
+ * Resolves once this manager is the leader.
+ * @throws {ClusterError} if that does not happen within LEADER_TIMEOUT_MS.
+ */
 export async function waitForLeadership(manager: Manager): Promise<void> {
   const deadlineMs = performance.now() + LEADER_TIMEOUT_MS;
   while (!manager.status().isLeader) {

@@ -60,8 +60,8 @@ export async function forceNewCluster(
 }
 
 /**
- * Forces a new cluster on a manager that has a corrupt log and is waiting to be rebuilt. Uses the readable part of the
- * log, or else state.db. Returns the node ID.
+ * Runs `--force-new-cluster` on a manager whose Raft log is corrupt and not yet rebuilt. It recovers from the readable
+ * part of the log, or else from state.db. Returns the node ID.
  */
 export async function forceDamaged(
   life: Lifecycle,
@@ -138,8 +138,9 @@ function forcedStart({ identity }: Member) {
 }
 
 /**
- * Returns the identity with `--force-new-cluster` recorded as pending and the `former` managers as evicted.
- * @throws {ClusterError} invalid-argument for an invalid advertise address.
+ * Returns a copy of the identity that marks `--force-new-cluster` as pending and lists the `former` managers as
+ * evicted.
+ * @throws {ClusterError} with code `invalid-argument` if the advertise address is invalid.
  */
 function forcedIdentity(identity: Identity, request: InitRequest, former: NodeId[]): Identity {
   const formerManagers = new Set([...(identity.formerManagers ?? []), ...former]);

@@ -19,7 +19,8 @@ import { restoreCluster, writeRestoredLog } from "../backup/restore.ts";
 import { type Member, managerOf } from "./state.ts";
 
 /**
- * Initializes a cluster and returns the node ID. @throws {ClusterError} see `buildInitialCluster` and `enterCluster`.
+ * Initializes a cluster and returns the node ID.
+ * @throws {ClusterError} for the reasons listed at `buildInitialCluster` and `enterCluster`.
  */
 export async function initCluster(
   life: Lifecycle,
@@ -55,7 +56,7 @@ export async function initCluster(
 
 /**
  * Restores a cluster from a backup, with this node as its only manager.
- * @throws {ClusterError} see `decodeBackup`, `restoreCluster` and `enterCluster`.
+ * @throws {ClusterError} for the reasons listed at `decodeBackup`, `restoreCluster` and `enterCluster`.
  */
 export async function restoreFromBackup(
   life: Lifecycle,

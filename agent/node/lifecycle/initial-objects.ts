@@ -24,8 +24,8 @@ const DATA_PATH_PORT_DEFAULT = 4789;
 const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
 
 /**
- * The earliest plausible date. If the host's clock shows an earlier one, from before shoal existed, the clock has never
- * been set.
+ * The earliest plausible date, which is before shoal existed. If the host's clock shows an earlier date, the clock has
+ * never been set.
  */
 const OLDEST_MS = Date.UTC(2025, 0, 1);
 
@@ -46,8 +46,9 @@ export type InitialCluster = {
 };
 
 /**
- * Builds the first proposal of a new cluster, without side effects.
- * @throws {ClusterError} invalid-argument, with Docker's messages; failed-precondition if the clock was never set.
+ * Builds the first Raft proposal of a new cluster, without side effects.
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if the request is invalid, or
+ * `failed-precondition` if the host's clock was never set.
  */
 export async function buildInitialCluster(input: {
   request: InitRequest;

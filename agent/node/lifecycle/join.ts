@@ -41,7 +41,8 @@ const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
 
 /**
  * Joins a cluster (`docker swarm join`).
- * @throws {ClusterError} if the join fails; unavailable if it timed out and continues in the background.
+ * @throws {ClusterError} if the join fails. If it times out, the code is `unavailable` and the join continues in the
+ * background.
  */
 export async function joinCluster(
   life: Lifecycle,

@@ -15,8 +15,8 @@ const TELL_TIMEOUT_MS = 5_000;
 
 /**
  * Leaves the cluster. `clusterStatus` fetches the Raft status from the leader.
- * @throws {ClusterError} unavailable, with a warning about the risk, if this node is a manager and `force` is false.
- * Nothing is changed in that case.
+ * @throws {ClusterError} with code `unavailable` if this node is a manager and `force` is false. The message explains
+ * the risk, and nothing is changed.
  */
 export async function leaveCluster(
   life: Lifecycle,

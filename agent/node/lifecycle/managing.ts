@@ -1,6 +1,6 @@
 /**
- * Starts and stops a manager's components: its threads, RPC port and background services. They stop in reverse order,
- * also after a partial start.
+ * Starts and stops a manager's components: its threads, RPC port and background services. They are stopped in the
+ * reverse of their start order, even if only some of them had started.
  *
  * Events from the threads are ignored until all components exist. Each component is then initialized from the full
  * cluster state.
@@ -30,7 +30,10 @@ import {
 } from "./context.ts";
 import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
-/** Starts all manager components. @throws {ClusterError} if one fails, after stopping the others. */
+/**
+ * Starts all manager components.
+ * @throws {ClusterError} if a component fails to start. The other components are stopped first.
+ */
 export async function startManaging(
   life: Lifecycle,
   member: Member,
@@ -183,8 +186,8 @@ function threadOptions(life: Lifecycle, member: Member): ThreadsOptions {
 }
 
 /**
- * Returns the list of managers that a leader last sent to this node. If none has been sent yet, falls back to the list
- * received at join time. Raft uses that fallback only until its log contains the entry that adds this node.
+ * Returns the list of managers that a leader last sent to this node, or else the list received when joining. Raft uses
+ * the list from the join only until its log contains the entry that adds this node.
  */
 function namedManagers({ identity }: Member): NamedManagers {
   const nodeIds = (): NodeId[] => otherManagers(identity).map(({ nodeId }) => nodeId);
@@ -248,8 +251,9 @@ function statusChanged(
   parts: ManagerComponents,
   status: RaftStatus,
 ): void {
-  // Only the leader saves its Raft members as the stored manager list. A follower's Raft configuration may be outdated:
-  // saving it could drop the address of a newer manager, which the follower needs if that manager is the leader.
+  // Only the leader saves its Raft members as the list of known managers. A follower's Raft configuration may be
+  // outdated and lack a newer manager. Saving it would drop that manager's address, although that manager may be the
+  // leader.
   if (status.isLeader) {
     const voters = status.members.filter((one) => !one.isLearner);
     storeManagers(
@@ -266,6 +270,6 @@ function statusChanged(
   if (!leader) return;
   if (leader.nodeId !== nodeId)
     member.session?.leaderIs({ nodeId: leader.nodeId, addr: leader.addr });
-  // If this node is the leader, move its own session here only once it is ready to serve as the leader.
+  // A leader connects its own session to itself, but only once it is ready to serve as the leader.
   else if (status.isLeader) member.session?.leaderIs({ nodeId, addr: advertiseAddr });
 }

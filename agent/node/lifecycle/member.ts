@@ -124,7 +124,7 @@ function useTls(member: Member, tls: TlsIdentity): void {
   parts?.manager.setTls(tls);
 }
 
-/** Passes a changed offset of the host's clock to TLS certificate validation and to the local worker threads. */
+/** Passes the new offset of the host's clock on to TLS certificate validation and to the local worker threads. */
 export function useClock({ state }: LifecycleState, clock: ClockError | undefined): void {
   if (state.type !== "member") return;
   useTls(state, withClock(state.tls, clock));

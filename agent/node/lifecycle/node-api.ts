@@ -99,44 +99,51 @@ export type ApiDeps = {
   version: string;
   localNode(): LocalNode;
   /**
-   * Runs `read` on up-to-date cluster state (a linearizable read). While there is no leader, it uses the local state
-   * instead if the current request allows stale reads (manager/stale.ts).
-   * @throws {ClusterError} unavailable, with Docker's messages, if this node is not a manager or there is no leader.
+   * Runs `read` on up-to-date cluster state (a linearizable read). If there is no leader and the current request allows
+   * stale reads (manager/stale.ts), it uses the local state instead.
+   * @throws {ClusterError} with code `unavailable` and Docker's message if this node is not a manager or there is no
+   * leader.
    */
   read<T>(read: (view: ClusterView) => T): Promise<T>;
   /**
-   * Proposes the actions atomically, through the leader, and resolves when they are applied on this node. `by` names
-   * the requesting user for the event log.
-   * @throws {ClusterError} the store's rejection; no-quorum or deadline, after which the outcome is unknown.
+   * Proposes the actions atomically through the leader, and resolves when they are applied on this node. `by` names the
+   * requesting user for the event log.
+   * @throws {ClusterError} if the store rejects the actions. After an error with code `no-quorum` or `deadline`, the
+   * actions may or may not have been applied.
    */
   propose(actions: StoreAction[], by?: string): Promise<{ index: RaftIndex }>;
   /** Returns the leader's Raft status, from which the API builds each node's `ManagerStatus` field. */
   clusterStatus(): Promise<RaftStatus>;
-  /** Returns each manager's own status report. @throws {ClusterError} unavailable on a worker. */
+  /**
+   * Returns each manager's own status report.
+   * @throws {ClusterError} with code `unavailable` if this node is a worker.
+   */
   managers(): Promise<ManagerReport[]>;
   /** Initializes a cluster (`docker swarm init`), and resolves with this node's ID. */
   init(request: InitRequest): Promise<string>;
   join(request: JoinRequest): Promise<void>;
   leave(options: { force: boolean }): Promise<void>;
   /**
-   * Resumes the startup of a locked manager, and resolves when the manager runs.
-   * @throws {ClusterError} unauthenticated for a wrong key; name-conflict if the node is not locked.
+   * Resumes the startup of a locked manager, and resolves when the manager is running.
+   * @throws {ClusterError} with code `unauthenticated` if the key is wrong, or `name-conflict` if the node is not
+   * locked.
    */
   unlock(unlockKey: Uint8Array): Promise<void>;
   /**
    * Allocates an overlay network address for a standalone container on this node.
-   * @throws {ClusterError} see agent/node/local/attachments.ts.
+   * @throws {ClusterError} in the cases listed in agent/node/local/attachments.ts.
    */
   attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
   /**
    * Finds a cluster network by ID, name or ID prefix, for use on workers. Returns undefined if there is none.
-   * @throws {ClusterError} unavailable, deadline; not-implemented if the leader is too old.
+   * @throws {ClusterError} with code `unavailable` or `deadline` if the request fails, or `not-implemented` if the
+   * leader's version is too old.
    */
   findNetwork(ref: string): Promise<Network | undefined>;
   /**
-   * Returns true once the reconciler has received this network attachment of a standalone container. From then on it
-   * will not remove the attachment's network from the engine as unused.
-   * @throws {ClusterError} deadline
+   * Returns true once the task reconciler knows about this standalone container's network attachment. After that, the
+   * reconciler will not remove the network as unused.
+   * @throws {ClusterError} with code `deadline` on timeout.
    */
   keepsNetworkOf(id: string): Promise<boolean>;
   /**
@@ -149,39 +156,50 @@ export type ApiDeps = {
   /** The resolv.conf files of standalone containers. A file is deleted once no container mounts it. */
   resolvConfs: Pick<ResolvConfs, "write" | "isOwn">;
   /**
-   * Runs the network checks on all nodes, or on the named one. On a worker or without a leader, only this node is
-   * checked.
-   * @throws {ClusterError} unavailable outside a cluster; not-found for an unknown node.
+   * Runs the network checks on all nodes, or on the named node. If this node is a worker or there is no leader, only
+   * this node is checked.
+   * @throws {ClusterError} with code `unavailable` if this node is not in a cluster, or `not-found` if the named node
+   * is unknown.
    */
   netDoctor(request: { node?: string }): Promise<NetReport>;
   /**
    * Calls a method on the leader, which may be this node (net/rpc/DESIGN.md). The default timeout is 10 s.
-   * @throws {ClusterError} unavailable without a leader; deadline; failed-precondition if the leader lacks the method.
+   * @throws {ClusterError} with code `unavailable` if there is no leader, `deadline` on timeout, or
+   * `failed-precondition` if the leader lacks the method.
    */
   callLeader<M extends ManagerMethod>(
     method: M,
     params: RpcMethods[M]["params"],
     options?: { timeoutMs?: number },
   ): Promise<RpcMethods[M]["result"]>;
-  /** Returns each node's open connections to published ports. @throws {ClusterError} unavailable, deadline */
+  /**
+   * Returns each node's open connections to published ports.
+   * @throws {ClusterError} with code `unavailable` or `deadline` if the request fails.
+   */
   connections(): Promise<NodeConnections[]>;
   /**
-   * Returns the resource usage of all nodes and their tasks. The request can instead select one node, and add the usage
-   * history of that host or of one of its tasks.
-   * @throws {ClusterError} unavailable, deadline; failed-precondition if the leader's version is too old.
+   * Returns the resource usage of all nodes and their tasks. The request can select a single node instead. It can then
+   * also ask for the usage history of that host or of one of its tasks.
+   * @throws {ClusterError} with code `unavailable` or `deadline` if the leader cannot be reached, or
+   * `failed-precondition` if the leader's version is too old.
    */
   use(wish: RpcMethods["use"]["params"]): Promise<NodeUsage[]>;
-  /** Returns an unencrypted backup file. @throws {ClusterError} see `read`. */
+  /**
+   * Returns an unencrypted backup file.
+   * @throws {ClusterError} in the same cases as `read`.
+   */
   backup(): Promise<Uint8Array>;
   /**
-   * Makes this node the only manager of the backup's cluster. Nothing is changed on failure.
-   * @throws {ClusterError} unavailable if the node is in a cluster; see also backup/backup.ts and `init`.
+   * Restores a backup, with this node as the cluster's only manager. Nothing is changed on failure.
+   * @throws {ClusterError} with code `unavailable` if the node is already in a cluster. For other errors, see
+   * backup/backup.ts and `init`.
    */
   restore(request: RestoreRequest): Promise<RestoreResult>;
   /**
-   * Opens a byte stream to another node, over which that node serves Docker API calls for its task containers
+   * Opens a byte stream to another node. That node serves Docker API calls for its task containers over the stream
    * (agent/streams).
-   * @throws {ClusterError} unavailable, deadline, busy; failed-precondition if that node's version is too old.
+   * @throws {ClusterError} with code `failed-precondition` if that node's version is too old. Other failures have code
+   * `unavailable`, `deadline` or `busy`.
    */
   openLine(nodeId: string): Promise<Socket>;
   /**
@@ -191,23 +209,29 @@ export type ApiDeps = {
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
   /** Appends to this manager's event log. Does nothing on a worker. */
   writeEventLog(entry: EventLogEntry): void;
-  /** Returns event log entries, oldest first. @throws {ClusterError} unavailable on a worker. */
+  /**
+   * Returns event log entries, oldest first.
+   * @throws {ClusterError} with code `unavailable` if this node is a worker.
+   */
   readEventLog(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
   /** Dependencies for collecting service logs (agent/logs). */
   logs: LogDeps;
   /**
    * Starts a rotation of the key that encrypts secrets (agent/sealing/data-keys.ts).
-   * @throws {ClusterError} see `propose`.
+   * @throws {ClusterError} in the same cases as `propose`.
    */
   rotateDataKey(): Promise<void>;
   /**
    * Tests external CAs by requesting a certificate for this manager and discarding it.
-   * @throws {ClusterError} unavailable if none of the `urls` returns a certificate signed by `rootPem`.
+   * @throws {ClusterError} with code `unavailable` if none of the `urls` returns a certificate signed by `rootPem`.
    */
   proveExternalCa(urls: readonly string[], rootPem: string): Promise<void>;
-  /** Parses Compose files in a separate thread. @throws {ClusterError} see local/compose-thread.ts. */
+  /**
+   * Parses Compose files in a separate thread.
+   * @throws {ClusterError} in the cases described in local/compose-thread.ts.
+   */
   readCompose(input: ComposeInput): Promise<ComposeResult>;
-  /** Encrypts secrets before they are stored (agent/sealing/vault.ts). It has no keys on a worker. */
+  /** Encrypts secrets before they are stored (agent/sealing/vault.ts). On a worker node, the vault has no keys. */
   vault: Vault;
   /** The source of cluster events for `docker events`. It has no events on a worker. */
   clusterEvents: ClusterEvents;

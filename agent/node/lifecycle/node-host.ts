@@ -1,6 +1,6 @@
 /**
- * The node's services that live as long as the agent, whether or not it is in a cluster: the autolock state, the keys
- * that encrypt secrets, Docker Engine clients and the API's caches.
+ * Components that live as long as the agent, whether or not the node is in a cluster. These are the autolock state, the
+ * keys that encrypt secrets, the Docker Engine clients and the API's caches.
  */
 import { existsSync } from "node:fs";
 import type { Socket } from "node:net";
@@ -81,7 +81,10 @@ export type NodeHost = {
   readonly encryption: EncryptionReport;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
-  /** Counts this node's connections to published ports. @throws {ClusterError} unavailable */
+  /**
+   * Counts this node's connections to published ports.
+   * @throws {ClusterError} with code `unavailable` if they cannot be counted.
+   */
   countConnections(): Promise<PortConnections[]>;
   readonly composeThread: ComposeThread;
   readonly clock: NodeClock;

@@ -22,9 +22,9 @@ import type { Identity, Member } from "./state.ts";
 const POLL_PERIOD_MS = 1_000;
 
 /**
- * Returns the identity with a new advertised address, keeping the port unless a new one is given. If the host still has
- * its old address and not the new one (as with a NAT's public address), the listen and data path addresses stay
- * unchanged.
+ * Returns the identity with a new advertised address. The port is kept unless a new one is given. The listen and data
+ * path addresses are kept if the host's interfaces have the old address but not the new one. That happens when the new
+ * address is a NAT's public address.
  */
 export function withAddress(
   identity: Identity,
@@ -59,8 +59,8 @@ export function withAddress(
 }
 
 /**
- * Returns the identity with its addresses updated to those that the host has now, or the same object if nothing
- * changed. An address that never belonged to a local interface, such as a NAT's public address, is kept.
+ * Updates the node's stored addresses to the host's current addresses. Returns the same object if nothing changed. An
+ * address is kept if it never belonged to a local interface, such as the public address of a NAT gateway.
  */
 export function withCurrentAddress(identity: Identity, interfaces: Interfaces): Identity {
   const { dataPathAddr: was, dataPathDevice: device } = identity;
@@ -69,8 +69,8 @@ export function withCurrentAddress(identity: Identity, interfaces: Interfaces): 
     return found === undefined ? identity : { ...identity, dataPathDevice: found };
   }
   const all = Object.values(interfaces).flat();
-  // If the interface has no address, it may be about to get one. Switch to another interface's address only if the host
-  // has exactly one.
+  // If the configured interface has no address, wait, because it may be about to get one. Switch to another interface
+  // only if the whole host has exactly one address.
   const candidates = interfaces[device] ?? (all.length === 1 || all.includes(was) ? all : []);
   const now = candidates.includes(was) ? was : candidates[0];
   if (now === undefined || now === was) return identity;
@@ -114,8 +114,8 @@ export function followAddress(
     if (dataPathAddr !== was.dataPathAddr) {
       life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host's address has changed");
     }
-    // Report a changed address once in each agent process. It is reported again after a restart, because the mesh
-    // thread may still have the old address.
+    // Report each address change only once per agent process. A restarted agent reports it again, because the overlay
+    // networking thread may still have the old address.
     if (!hasMoved || (told?.member === state && told.dataPathAddr === dataPathAddr)) return;
     told = { member: state, dataPathAddr };
     state.local.moved({ nodeId: identity.nodeId, dataPathAddr });
@@ -126,8 +126,9 @@ export function followAddress(
 }
 
 /**
- * Clears the `hasMoved` flag, which means that the managers do not know this node's new address yet. Call once a
- * session is open: the session has reported the current address, because any later change would have ended it.
+ * Clears the `hasMoved` flag, which is set while the managers do not know this node's new address. Call this once a
+ * session is open. An open session has always reported the current address, because an address change closes the
+ * session.
  */
 export function markAddressReported(life: Lifecycle, member: Member): void {
   const { hasMoved, ...rest } = member.identity;

@@ -1,6 +1,6 @@
 /**
- * Rebuilds a manager that has a corrupt log or diverged state from the other managers, using the steps of
- * manager/rebuild.ts. Its containers keep running.
+ * Rebuilds a manager whose Raft log is corrupt or whose state differs from that of the other managers. The steps are in
+ * manager/rebuild.ts. The node's containers keep running.
  */
 import { ClusterError, isSystemError } from "../../../core/errors.ts";
 import type { RaftIndex } from "../../../core/ids.ts";
@@ -18,7 +18,7 @@ const RETRY_MS = 500;
  */
 const STATE_REBUILD_PAUSE_MS = 3_600_000;
 
-/** Starts the manager. Returns undefined if its log is corrupt and it must be rebuilt from the others. */
+/** Starts the manager. Returns undefined if its Raft log is corrupt and must be rebuilt from the other managers. */
 export async function startOrRebuild(
   life: Lifecycle,
   member: Member,
@@ -61,7 +61,8 @@ async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Membe
       await life.ask("raft-leave", {}, RAFT_JOIN_TIMEOUT_MS, others());
       await life.exclusive(async () => {
         if (!isDue()) return;
-        // Clear the old files unless an earlier attempt has already done so and then failed to start the manager.
+        // Delete the old Raft files if that is still pending. An earlier rebuild attempt may have deleted them and then
+        // failed to start the manager.
         if (life.deps.files.isRebuildPending()) life.deps.files.clearForRebuild();
         await startManaging(life, member, {});
         stayInRaft(life, member);
@@ -82,7 +83,10 @@ async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Membe
   }
 }
 
-/** Rebuilds a manager whose state has diverged (state-check.ts), in the same way as after corruption. */
+/**
+ * Rebuilds a manager whose cluster state differs from that of the other managers (state-check.ts). The procedure is the
+ * same as for a corrupt Raft log.
+ */
 export function rebuildState(life: Lifecycle, member: Member, index: RaftIndex): void {
   life.exclusive(() => replaceState(life, member, index)).catch(crash);
 }

@@ -1,6 +1,6 @@
 /**
- * Requests this node's next certificate from any manager. A manager whose certificate has expired signs its own if no
- * other responds.
+ * Requests a renewed certificate for this node from any manager. If this node is a manager with an expired certificate
+ * and no other manager responds, it signs the certificate itself.
  */
 import { trustedRoots } from "../../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -10,7 +10,10 @@ import type { Lifecycle } from "./context.ts";
 import { IS_PREPARING } from "./errors.ts";
 import { managerOf, type ManagerComponents, type Member, otherManagers } from "./state.ts";
 
-/** Timeout per manager, which may have to try several addresses of an external CA. */
+/**
+ * The timeout for a renewal request to one manager. It allows time for the manager to try several addresses of an
+ * external CA.
+ */
 const RENEW_TIMEOUT_MS = 15_000;
 /**
  * Timeout for asking each other manager when this manager's own certificate has expired. It is short, because their
@@ -24,7 +27,8 @@ type Renewal = RpcMethods["renew-certificate"];
 
 /**
  * Asks each manager once for a new certificate. The caller is responsible for retrying.
- * @throws {ClusterError} forbidden if a manager refuses; otherwise unavailable, quoting the failures.
+ * @throws {ClusterError} with code `forbidden` if a manager refuses, or `unavailable` if all requests fail for other
+ * reasons. The `unavailable` error quotes those reasons.
  */
 export async function askForCertificate(
   life: Lifecycle,

@@ -1,6 +1,6 @@
 /**
- * Starts a node that is already in a cluster, at agent startup or after an unlock, and stops it without leaving the
- * cluster.
+ * Starts and stops a node that is already in a cluster. The node starts at agent startup or after an unlock. Stopping
+ * it does not leave the cluster.
  */
 import type { ShutdownReason } from "../../../core/dispatcher/absence.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";

@@ -36,8 +36,8 @@ async function takeRole(life: Lifecycle, member: Member, role: NodeRole): Promis
   const { now, deps: ports } = life;
   if (now.state !== member || now.isStopping) return;
   const { role: certifiedRole } = ports.readCertificate(member.tls);
-  // Get a certificate with the new role first. If it is issued with a different role, the role has changed again, and
-  // the next update from the leader handles that.
+  // First get a certificate with the new role. If the issued certificate has a different role, the node's role has
+  // changed again. Stop in that case, because the leader's next update handles it.
   if (role !== certifiedRole && (await member.certificates.renew()) !== role) return;
   if (role === "manager" && member.duty.type === "worker") await promote(life, member);
   if (role === "worker" && member.duty.type !== "worker") await demote(life, member);

@@ -35,8 +35,8 @@ export type NodeState =
   | Member;
 
 /**
- * The state of a node that waits for the unlock key, or for a shoal version that can read its files. Only the
- * reconciler, mesh and DNS threads run.
+ * The state of a node that is waiting for its unlock key, or for a shoal version that can read its files. Only the task
+ * reconciler, overlay networking and DNS threads run.
  */
 export type LockedState = { type: "locked"; identity: Identity; local: LocalComponents };
 
@@ -66,7 +66,8 @@ export type Duty =
   /** The node runs no manager. During a promotion, its certificate may already have the manager role. */
   | { type: "worker" }
   /**
-   * The Raft log was corrupt, and the node waits to be removed from Raft so that it can rejoin (manager/rebuild.ts).
+   * The node's Raft log was corrupt. The node is waiting to be removed from Raft so that it can rejoin
+   * (manager/rebuild.ts).
    */
   | { type: "rebuilding" }
   | { type: "manager"; parts: ManagerComponents };
@@ -83,8 +84,8 @@ export type ManagerComponents = {
   /** Byte streams to other nodes. */
   readonly streams: Streams;
   /**
-   * The cluster's feature level, which determines the features that all managers support, according to this manager's
-   * local state.
+   * The cluster's feature level, as stored on this manager. The level identifies the features that all managers
+   * support.
    */
   level: number;
   /** Stops all components. Call it only once. */
@@ -103,7 +104,10 @@ export type ManagerServices = {
   /** Additional RPC methods that other managers may call. */
   handlers: RpcHandlers;
   logs: LogRelay;
-  /** Reloads the services from the full cluster state, at startup and after a Raft snapshot is installed. */
+  /**
+   * Reinitializes the manager's background services from the full cluster state. Called at startup and after a Raft
+   * snapshot is installed.
+   */
   seed(): void;
   take(output: StateOutput): void;
   /** Call when the cluster object may have changed. */

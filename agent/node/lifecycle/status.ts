@@ -72,7 +72,8 @@ function nonFatalProblem(
   }
   const space = parts?.disk.space();
   const lost = parts?.manager.leaderLost();
-  // A manager with a full disk pauses Raft and so loses the leader. In that case report the disk, which is the cause.
+  // A manager with a full disk pauses Raft, so it also loses contact with the leader. Report the full disk in that
+  // case, because it is the root cause.
   if (lost && space?.state !== "critical") return lost.error.message;
   const isShort = space !== undefined && space.state !== "ok";
   if (isShort) return `This manager rejects changes: ${space.text}`;

@@ -1,10 +1,10 @@
 /**
  * Reports the DNS names of this node's standalone containers on overlay networks to the leader.
  *
- * A container's network attachment is created before the container, so it lacks the container's ID and generated name;
- * the container may also be renamed or stopped later. Each sync compares the engine's containers with the endpoints
- * that the managers sent, and reports the differences. Engine events only trigger a sync, so the next sync makes up for
- * a missed event or a lost report.
+ * The leader does not know a container's ID or generated name, because the network attachment is created before the
+ * container. A container may also be renamed or stopped later. This module therefore compares the engine's containers
+ * with the endpoints that the managers sent, and reports the differences. Each engine event triggers a full comparison,
+ * so the next comparison makes up for a missed event or a lost report.
  */
 import { isDeepStrictEqual } from "node:util";
 import { z } from "zod";
@@ -59,7 +59,10 @@ type Options = {
  */
 export function startAttachmentNames(options: Options): AttachmentNamesReport {
   const { engine, log } = options;
-  /** The overlay network endpoints of this node's standalone containers, by their key in the node's assignments. */
+  /**
+   * The overlay network endpoints of this node's standalone containers, keyed as in the assignments that the leader
+   * sends.
+   */
   const held = new Map<string, EndpointEntry>();
   let isStopped = false;
   let isWatching = false;
@@ -85,9 +88,9 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
     isSyncing = false;
   };
   /**
-   * Returns true if an engine event may affect a standalone container's names. Events of task containers, which are the
-   * majority, are recognized by their label and ignored. `connect` events carry no labels, so they count only while
-   * some endpoint has no names yet.
+   * Returns true if an engine event may affect a standalone container's DNS names. Most events concern task containers,
+   * which are recognized by their label and ignored. `connect` events have no labels, so they are accepted only while
+   * some container's names are still unknown.
    */
   const matters = (line: string) =>
     line.includes('"Action":"connect"')

@@ -1,10 +1,12 @@
 /**
- * Manages the overlay network addresses (attachments) of standalone containers on this node: requests them from the
- * leader, and releases unused ones.
+ * Manages the overlay network addresses (attachments) of standalone containers on this node. It requests them from the
+ * leader and releases the unused ones.
  *
- * The node learns its addresses from its assignments (endpoints without a service), so nothing is persisted here. An
- * address is in use while any container, running or not, is configured with it; a container being created gets GRACE_MS
- * to appear. On a cluster network with a node-local driver, all standalone containers share one attachment.
+ * - Nothing is persisted here. The leader sends the addresses in the node's assignments, as endpoints without a
+ *   service.
+ * - An address is in use while any container, running or stopped, is configured with it.
+ * - A container that is being created has GRACE_MS to appear before its address counts as unused.
+ * - On a cluster network with a node-local driver, all standalone containers share one attachment.
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../../core/errors.ts";
@@ -24,8 +26,8 @@ const GRACE_MS = 60_000;
 const GONE_DELAY_MS = 200;
 const RPC_TIMEOUT_MS = 10_000;
 /**
- * How long to retry a request for a fixed address that is still taken. The address may belong to a container that was
- * just removed, possibly on another node, and is then released shortly.
+ * How long to keep retrying when a requested static IP address is in use. The address may belong to a container that
+ * was just removed, possibly on another node. Such an address is released shortly afterwards.
  */
 const RELEASE_WAIT_MS = 3_000;
 const RELEASE_POLL_MS = 150;
@@ -39,7 +41,8 @@ type Ask = <M extends "attach" | "detach">(
 export type Attachments = {
   /**
    * Allocates an overlay network address for a standalone container.
-   * @throws {ClusterError} see `planAttachment` in core/allocator/attachments.ts; unavailable without a leader.
+   * @throws {ClusterError} with code `unavailable` if there is no leader. For other errors, see `planAttachment` in
+   * core/allocator/attachments.ts.
    */
   attach(request: RpcMethods["attach"]["params"]): Promise<RpcMethods["attach"]["result"]>;
   /** Call after trying to create the container for attachment `id`. If `isMade` is false, the address is released. */
@@ -62,8 +65,8 @@ export function startAttachments(options: {
 }): Attachments {
   const { log, resolvConfs, graceMs = GRACE_MS } = options;
   /**
-   * This node's network attachments, by their key in the node's assignments. `use` is the attachment's IP address or,
-   * for a network with a node-local driver, the network ID.
+   * This node's network attachments for standalone containers, by assignment key. `use` is the attachment's IP address.
+   * If the network has a node-local driver, `use` is the network ID instead.
    */
   const held = new Map<string, { id: string; use: string }>();
   const lives = new Map<string, AttachmentUsage>();
@@ -76,8 +79,8 @@ export function startAttachments(options: {
     return life;
   };
   /**
-   * Number of attach requests in flight. While it is above zero, attachments shared by several containers are not
-   * released, because one of those requests may return such an attachment.
+   * The number of attach requests in flight. Attachments that several containers share are not released during these
+   * requests, because a request may be about to reuse one.
    */
   let asking = 0;
   /** Resolves when the last detach request has finished. Never rejects. */
@@ -153,8 +156,8 @@ export function startAttachments(options: {
     attach: async (request) => {
       asking += 1;
       try {
-        // Wait for any detach request in flight. It could otherwise remove an attachment that is shared by several
-        // containers just as this request is given that attachment.
+        // Wait for any detach request in flight. Several containers can share one attachment, so the detach could
+        // remove the same attachment that this request is about to receive.
         await givingBack;
         const given = await askForAddress(request);
         const life = lifeOf(given.id);
@@ -194,7 +197,8 @@ export function startAttachments(options: {
       if (type !== "complete") return;
       const ids = new Set([...held.values()].map(({ id }) => id));
       for (const [id, { coming }] of lives) if (!ids.has(id) && coming === 0) lives.delete(id);
-      // After a restart, check which attachments still have containers.
+      // A complete list of assignments arrives after a restart, so check which network attachments still have a
+      // container.
       checkSoon();
     },
     stop: () => {
@@ -218,8 +222,8 @@ type AttachmentUsage = {
    */
   isMade: boolean;
   /**
-   * The `performance.now()` time at which the attachment was last requested, or a container creation with it last
-   * finished.
+   * When the attachment was last requested, or when the creation of a container that uses it last finished. The time is
+   * from `performance.now()`.
    */
   changedMs: number;
 };

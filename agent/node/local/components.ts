@@ -39,8 +39,8 @@ import type {
 import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
 
 /**
- * Maximum number of acknowledgements to the leader that may wait for the mesh thread to apply an update. The oldest are
- * dropped, because the leader has stopped waiting for them anyway.
+ * The maximum number of pending acknowledgements to the leader. Each is pending until the mesh thread has applied its
+ * update. Beyond this limit the oldest are dropped, because the leader has stopped waiting for them anyway.
  */
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
@@ -51,15 +51,15 @@ const WIPE_MESH_TIMEOUT_MS = 30_000;
 
 export type LocalComponents = {
   /**
-   * Passes assignments to the reconciler and the mesh. If the message requests an acknowledgement, `applied` is called
-   * once the load balancer reflects it.
+   * Passes the leader's assignments to the reconciler and the overlay networking thread. If the message requests an
+   * acknowledgement, `applied` is called once the load balancer has been updated.
    */
   assign(message: AssignmentsMessage, applied: () => void): void;
   /** Returns the description of this host and its engine. */
   describe(): Promise<Extract<ReconcilerResponse, { type: "description" }>["description"]>;
   /**
-   * Returns true once the reconciler has received this network attachment of a standalone container. From then on it
-   * will not remove the attachment's network as unused.
+   * Returns true once the reconciler has received this network attachment of a standalone container. After that, the
+   * reconciler will not remove the attachment's network as unused.
    */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
   /** Call after a standalone container was created, connected or disconnected. */
@@ -77,7 +77,10 @@ export type LocalComponents = {
   followClock(error: ClockError | undefined): void;
   /** Tells the mesh (networking) thread that this host's address has changed. */
   moved(move: AddressChange): void;
-  /** Queries the mesh thread. @throws {ClusterError} deadline; unavailable if the thread has stopped. */
+  /**
+   * Sends a query to the mesh (networking) thread.
+   * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.
+   */
   askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
   /**
    * Stops the threads. With `wipe`, also removes containers, networks and kernel state, as a leaving node does.
@@ -108,7 +111,7 @@ type LocalOptions = OfflineOptions & {
 
 /**
  * Starts the reconciler, mesh and DNS threads.
- * @throws {ClusterError} unavailable if the host or its engine lacks a required feature.
+ * @throws {ClusterError} with code `unavailable` if the host or its engine lacks a required feature.
  */
 export async function startLocalComponents(options: LocalOptions): Promise<LocalComponents> {
   const { log } = options;
@@ -214,7 +217,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     await stopAll();
     throw error;
   }
-  /** This node's ID, from the `settings` item of the first assignments. */
+  /** This node's ID, taken from the `settings` item that the leader sends. */
   let nodeId: NodeId | undefined;
   return {
     assign: ({ type, put, removed, isAckWanted }, applied) => {
@@ -248,7 +251,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
         return;
       }
       await rm(layersDir(dataDir), { recursive: true, force: true });
-      // Run every wipe step even if one fails, for example on a network that a standalone container still uses.
+      // Run every cleanup step even if one fails. For example, removing a network fails if a standalone container still
+      // uses it.
       containerDns?.stop();
       const wipes = [
         // Restore the engine's own DNS resolver in the containers whose resolv.conf was changed to use shoal's.

@@ -1,7 +1,7 @@
 /**
- * Parses Compose files in a separate thread. A large file takes seconds, during which a blocked main thread would make
- * the manager appear dead. The thread starts on demand and exits when idle. Files are parsed one at a time, and a
- * timeout terminates the thread.
+ * Parses Compose files in a separate thread. A large file takes seconds to parse, and blocking the main thread that
+ * long would make the manager appear dead. The thread starts on demand and exits when idle. Files are parsed one at a
+ * time, and a timeout terminates the thread.
  */
 import type { Worker } from "node:worker_threads";
 import { ClusterError } from "../../../core/errors.ts";
@@ -15,7 +15,11 @@ const IDLE_MS = 60_000;
 const WAITING_MAX = 20;
 
 export type ComposeThread = {
-  /** Runs `composeToModel` in the thread. @throws {ClusterError} its errors; busy; invalid-argument at the timeout. */
+  /**
+   * Runs `composeToModel` in the thread, and passes on its errors.
+   * @throws {ClusterError} with code `busy` if too many requests are queued, or `invalid-argument` if parsing times
+   * out.
+   */
   read(input: ComposeInput): Promise<ComposeResult>;
   close(): Promise<void>;
 };

@@ -65,8 +65,8 @@ type Details = z.infer<typeof detailsSchema>;
 
 export type ContainerDns = {
   /**
-   * Reads the engine's containers and updates the DNS thread. Never rejects: a failure is logged, and the next refresh
-   * makes up for it. Pass `isAttached` as true if a container on an overlay network may have joined or left a network.
+   * Lists the engine's containers and sends them to the DNS thread. Never rejects: a failure is logged, and the next
+   * refresh tries again. Set `isAttached` if a container on an overlay network may have joined or left a network.
    */
   refresh(isAttached?: boolean): Promise<void>;
   stop(): void;
@@ -87,8 +87,8 @@ export function startContainerDns(options: {
 
   const run = async () => {
     try {
-      // Skip listing the engine's containers if the last run found none on overlay networks and none has been attached
-      // since.
+      // Skip listing the engine's containers if none can be on an overlay network: the last listing found none, and
+      // none has been attached since.
       const isListed = mustList || known?.length !== 0;
       mustList = false;
       const containers = isListed ? await find() : [];

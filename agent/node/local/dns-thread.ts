@@ -18,7 +18,7 @@ let early: DnsThread | undefined;
 function startThread(dataDir: string, spawn: SpawnWorker): DnsThread {
   const client = workerClient<DnsInput, DnsAnswer, never>(spawn("dns"), "dns");
   const ready = client.request({ type: "init", dir: meshDir(dataDir) });
-  // Avoid an unhandled rejection; the code that adopts the thread awaits the result.
+  // Prevent an unhandled rejection. The error is not lost, because the code that takes over this thread awaits `ready`.
   ready.catch(() => undefined);
   return { client, ready };
 }

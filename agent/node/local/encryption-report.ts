@@ -1,7 +1,7 @@
 /**
  * Reports this node's support for encrypted networks (`NodeEncryption`) to the leader. The report is repeated until the
- * leader's assignments show the same value for this node, so a lost session, a leader change or an agent restart cannot
- * lose it.
+ * leader sends the same value back in its assignments. The report therefore survives a lost session, a leader change or
+ * an agent restart.
  */
 import { isDeepStrictEqual } from "node:util";
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
@@ -11,8 +11,8 @@ import type { Logger } from "../../host/logger.ts";
 
 const RETRY_MS = 1_000;
 /**
- * Delay before repeating a successful report. It gives the leader time to send back the updated value, which makes the
- * repetition unnecessary.
+ * The delay before a successful report is repeated. It gives the leader time to send the new value back, so that no
+ * repeat is needed.
  */
 const REPEAT_DELAY_MS = 5_000;
 

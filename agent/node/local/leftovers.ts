@@ -1,6 +1,6 @@
 /**
- * Finds and removes a former node's containers and networks by their engine labels, for when its data directory was
- * deleted by hand.
+ * Finds and removes the containers and networks that a node left behind when its data directory was deleted by hand.
+ * They are identified by their Docker labels.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
@@ -17,7 +17,7 @@ export type Leftovers = {
 
 /**
  * Lists the task containers and cluster networks that exist in the engine.
- * @throws {ClusterError} unavailable if the engine is unreachable.
+ * @throws {ClusterError} with code `unavailable` if the engine is unreachable.
  */
 export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
   const docker = createDocker(engineSocket);
@@ -25,8 +25,8 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
   for (const { id } of await docker.listContainers(TASK_ID_LABEL)) {
     const details = await docker.inspectContainer(id);
     const name = details?.Name.replace(/^\//, "");
-    // Also compare the container's name with its task label. A user's container has the same labels if its image was
-    // committed from a task container.
+    // Also compare the container's name with its task label. Labels alone prove nothing: an image made from a task's
+    // container with `docker commit` passes the task labels on to a user's container.
     if (!details || !name || details.Config.Labels?.[TASK_NAME_LABEL] !== name) continue;
     const stopGraceSeconds = details.Config.StopTimeout ?? STOP_GRACE_SECONDS_DEFAULT;
     containers.push({ id, name, stopGraceSeconds });
@@ -36,8 +36,9 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
 }
 
 /**
- * Stops and removes the leftovers. Returns the networks that remain because user containers are attached.
- * @throws {ClusterError} the engine's error.
+ * Stops and removes the leftover task containers and cluster networks. Returns the networks that could not be removed
+ * because user containers are attached to them.
+ * @throws {ClusterError} if the engine reports an error.
  */
 export async function removeLeftovers(engineSocket: string, found: Leftovers): Promise<string[]> {
   const docker = createDocker(engineSocket);

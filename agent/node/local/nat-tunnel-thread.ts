@@ -13,7 +13,7 @@ import type {
 import type { Logger } from "../../host/logger.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
-/** Interval for picking up a renewed certificate and for restarting a failed thread. */
+/** How often to check for a renewed certificate, and to restart the NAT tunnel thread if it has failed. */
 const CHECK_PERIOD_MS = 60_000;
 
 export type NatTunnelThread = {

@@ -20,7 +20,9 @@ import { createPeerHealth, type PeerHealthDeps } from "../offline/peer-health.ts
 import { createRemoteTasks } from "../offline/remote-tasks.ts";
 import { meshDir } from "./dns-thread.ts";
 
-/** After a reconnect, the time that the managers get to process this node's statuses and send new assignments. */
+/**
+ * How long to wait after a reconnect for the managers to process this node's task statuses and send new assignments.
+ */
 const RECONNECT_SETTLE_MS = 2_000;
 
 export type LocalWorkers = {
@@ -37,7 +39,8 @@ export type OfflineOptions = {
    */
   neighbours?: Pick<PeerHealthDeps, "identity" | "random"> & {
     /**
-     * Returns the estimated cluster time if another node has confirmed it, and otherwise the last time stored on disk.
+     * Returns the estimated cluster time if another node has confirmed it. Otherwise returns the last cluster time that
+     * was saved to disk.
      */
     confirmedMs(): UnixMs;
   };

@@ -1,7 +1,7 @@
 /**
  * The resolv.conf files that are mounted into standalone containers, one per overlay network attachment. They are kept
- * in the data directory, so that they exist after a reboot: the engine restarts these containers even if the agent is
- * not running.
+ * in the data directory so that they survive a reboot. Docker needs them then, because it restarts these containers
+ * even if the agent is not running.
  */
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync } from "node:fs";
 import { dirname, join } from "node:path";

@@ -1,6 +1,6 @@
 /**
- * Finishes an interrupted `swarm leave`, using the reconciler's and the mesh's data on disk. If that data is gone too,
- * see leftovers.ts.
+ * Finishes an interrupted `swarm leave`, using the task and network state saved on disk. leftovers.ts handles the case
+ * where that state is gone too.
  */
 import { rmSync } from "node:fs";
 import { join } from "node:path";
@@ -18,9 +18,9 @@ export type SweepOptions = {
 };
 
 /**
- * Removes the former node's containers, networks, kernel state and files. node.json is deleted first, so that an
- * interrupted cleanup is completed by the next call.
- * @throws {ClusterError} if something could not be removed; the files are deleted anyway.
+ * Removes the containers, networks, kernel state and files that remain from this host's cluster membership. node.json
+ * is deleted first, so that the next call completes an interrupted cleanup.
+ * @throws {ClusterError} if something could not be removed. The files are deleted even then.
  */
 export async function sweepNode(options: SweepOptions): Promise<void> {
   const { dataDir } = options;

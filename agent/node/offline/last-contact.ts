@@ -42,8 +42,8 @@ export function createLastContact(options: {
   let heardAtMs: UnixMs | undefined;
   let isKept = false;
   /**
-   * True once a manager has been reached, after which the time in the file is outdated. The file is then ignored even
-   * if deleting it failed.
+   * True once a manager has been reached. The last contact time stored on disk is then outdated, so it is ignored even
+   * if its file could not be deleted.
    */
   let isOld = false;
   const atMs = (): UnixMs => {
@@ -90,7 +90,10 @@ export function createLastContact(options: {
   };
 }
 
-/** Returns true if the node has not presented a newer certificate than the one issued at `beginMs`. */
+/**
+ * Returns false if the node has already presented a newer certificate than this one. `beginMs` is the time at which
+ * this certificate was issued.
+ */
 export type IsNewest = (nodeId: NodeId, beginMs: UnixMs) => boolean;
 
 export function createNewestCertificateCheck(): IsNewest {

@@ -1,16 +1,16 @@
 /**
- * While no manager is reachable, nodes tell each other which of their tasks are serving, so that the load balancer
- * avoids dead tasks.
+ * Lets nodes tell each other which of their tasks are serving while no manager is reachable. The load balancer uses
+ * these reports to avoid dead tasks.
  *
- * 1. Nothing listens or is sent while a manager is reachable.
+ * 1. While a manager is reachable, nodes neither listen for reports nor send them.
  * 2. Reports use mutual TLS between the nodes' overlay addresses, so they need no extra firewall rule.
  * 3. A node reports only its own tasks. Each report is complete, so the next one makes up for a lost one.
- * 4. A peer that times out gets no connections while other replicas are serving. A peer that closes or refuses the
- *    connection is alive and may still reach the managers, so its endpoints are kept.
- * 5. Peers whose addresses have changed are located by peer-discovery.ts.
- * 6. Certificates that expired after the last manager contact are accepted (last-contact.ts).
- * 7. Each node reports to at most NEIGHBOURS_MAX peers with the closest host addresses, which are probably at the same
- *    location.
+ * 4. If a peer times out, its tasks get no traffic as long as other replicas are serving.
+ * 5. If a peer closes or refuses the connection, its endpoints are kept. It is alive and may still reach the managers.
+ * 6. Peers whose addresses have changed are located by peer-discovery.ts.
+ * 7. Certificates that expired after the last manager contact are accepted (last-contact.ts).
+ * 8. Each node reports to at most NEIGHBOURS_MAX peers. It picks those with the closest host addresses, because they
+ *    are probably at the same location.
  */
 import { backOffMs, withJitterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
@@ -38,7 +38,10 @@ const RETRY_MS_MIN = 500;
 const RETRY_MS_MAX = 15_000;
 /** Delay before a timed-out peer counts as dead, long enough for an agent restart. */
 const DEAD_AFTER_MS = 8_000;
-/** How long to wait for the overlay network to be rerouted to a peer's new address before dialing that peer again. */
+/**
+ * After a peer's address changes, how long to wait before dialing it again. The delay lets the overlay network switch
+ * to the new address.
+ */
 const TUNNEL_MS = 500;
 
 export type PeerHealth = {
@@ -60,7 +63,10 @@ export type PeerHealthDeps = {
   random: Random;
   /** The TCP port for task health reports. @default NEIGHBOUR_PORT */
   port?: number;
-  /** Delay before a peer whose connection timed out counts as dead. @default DEAD_AFTER_MS */
+  /**
+   * After a connection to a peer times out, the peer is considered dead once this delay has passed. @default
+   * DEAD_AFTER_MS
+   */
   silentAfterMs?: number;
 };
 
@@ -162,7 +168,7 @@ function startRound(ports: PeerHealthDeps): Round {
       found: (move) => {
         known.set(move.nodeId, move.dataPathAddr);
         ports.found(move);
-        // Redial once the mesh routes to the new address.
+        // Reconnect after a delay, so that the overlay network has time to route to the node's new address.
         later(TUNNEL_MS, () => waiting.get(move.nodeId)?.());
       },
       port: ports.port ?? NEIGHBOUR_PORT,
@@ -227,7 +233,7 @@ function startRound(ports: PeerHealthDeps): Round {
   };
 }
 
-/** A set of timeouts. `later` returns a function that fires its timeout early. */
+/** Creates a set of timers. `later` starts a timer, and returns a function that fires it early. */
 function createTimers() {
   const timers = new Set<Timer>();
   const later = (ms: number, act: () => void) => {
@@ -279,8 +285,8 @@ function trackInbound(
 }
 
 /**
- * Returns true if the peer's host is up but refused the connection. A peer does not listen if it can reach the managers
- * or runs an older version.
+ * Returns true if the peer's host is up but refused the connection. This is expected if the peer can reach the managers
+ * or runs an older version, because it then does not listen for health reports.
  */
 function isConnectionRefused({ message }: ClusterError): boolean {
   return message.includes("ECONNREFUSED");

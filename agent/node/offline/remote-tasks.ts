@@ -1,6 +1,7 @@
 /**
- * Tracks which tasks of selected services are serving on other hosts, from those hosts' reports (peer-health.ts). A
- * task counts as not serving until its host reports it, because the managers' last update may predate a power failure.
+ * Tracks which tasks of selected services can receive traffic on other hosts. A task counts as ready only once its own
+ * host reports that (peer-health.ts). The managers' last update is not trusted, because it may date from before a power
+ * failure.
  */
 import type { NodeId } from "../../../core/ids.ts";
 import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
@@ -9,8 +10,8 @@ import type { RemoteTask } from "../../reconciler/start-order.ts";
 
 export type RemoteTasks = {
   /**
-   * Sets the services to watch. The `tell` callback receives their tasks on other hosts now, and again after every
-   * health report.
+   * Sets the services to watch. The `tell` callback receives the tasks that these services have on other hosts. It is
+   * called now and after every health report.
    */
   ask(serviceNames: readonly string[]): Promise<void>;
   take(word: ReadinessReport): Promise<void>;

@@ -21,32 +21,33 @@ export type AssignmentCache = {
    */
   begin(): { held?: CachedAssignments };
   /**
-   * Applies an update to the assignments that all nodes share. Returns the message to pass to the worker threads;
-   * undefined if the update is buffered until the node's own assignments arrive; or "gap" if an earlier update is
-   * missing.
+   * Applies an update to the cluster-wide assignments, which are the same for all nodes. Returns one of:
+   * - the message to pass to the worker threads
+   * - undefined, if the update is buffered until this node's own assignments arrive
+   * - "gap", if an earlier update is missing
    */
   step(update: SharedUpdate, generation: number): AssignmentsMessage | "gap" | undefined;
   /**
-   * Applies an assignment message that is addressed to this node alone, and returns the message to pass to the worker
-   * threads.
+   * Applies an update that the leader sent to this node only, such as a change to its tasks. Returns the message to
+   * pass on to the worker threads.
    */
   take(message: AssignmentsMessage): AssignmentsMessage;
 };
 
 type Change = Pick<AssignmentsMessage, "put" | "removed">;
 /**
- * The merged updates to the cluster-wide assignments that arrive while a session is opening. `isWhole` is true if they
- * replace all earlier cluster-wide assignments, and `mark` is the version that they lead to.
+ * Updates to the state that all nodes receive, merged into one while a session with the leader is opening. `isWhole` is
+ * true if the result replaces the whole state. `mark` is the state's version after these updates.
  */
 type Opening = Change & { isWhole: boolean; mark: string | undefined };
 
 /** Creates an empty cache. */
 export function createAssignmentCache(): AssignmentCache {
-  /** The version of the cluster-wide assignments that was last passed to the worker threads. */
+  /** The version of the state that all nodes receive from the leader, as last passed to the worker threads. */
   let mark: string | undefined;
   /**
-   * The keys of the items assigned to this node alone. For secrets and configs, the value is a versioned name
-   * (`payloadName`), which tells the leader not to resend them.
+   * The keys of the assignments that are specific to this node. For a secret or config, the value is its versioned name
+   * (`payloadName`). The node reports these names so that the leader does not resend the data.
    */
   let own = new Map<string, string | undefined>();
   /**
@@ -83,8 +84,8 @@ export function createAssignmentCache(): AssignmentCache {
     take: (message) => {
       const before = opening;
       if (!message.isOwn) {
-        // A version 0.1.0 manager does not separate cluster-wide assignments from the node's own, and sends both in
-        // this message. Nothing can be cached in that case.
+        // Cache nothing for a version 0.1.0 manager. It sends the cluster-wide assignments and the node's own
+        // assignments together in this message.
         if (message.type === "complete") {
           mark = undefined;
           opening = undefined;

@@ -10,9 +10,12 @@ import type { KnownManagers } from "./known-managers.ts";
 import { causeOf, type EndCause, type SessionEnd } from "./session-end.ts";
 
 const OPEN_TIMEOUT_MS = 10_000;
-/** Time allowed for the complete assignment set: enough for ten configs of the maximum size at 2 Mbit/s. */
+/**
+ * The timeout for receiving this node's full assignments from the leader. It is enough for ten configs of the maximum
+ * size at 2 Mbit/s.
+ */
 const COMPLETE_TIMEOUT_MS = 60_000;
-/** Notifications that may be buffered before the response to `session-open` arrives. */
+/** The maximum number of notifications to buffer while waiting for the response to `session-open`. */
 const EARLY_NOTES_MAX = 64;
 
 export type OpenSession = {
@@ -85,7 +88,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
         managers.learn(body.managers);
         session?.heartbeats.every(body.heartbeatPeriodMs);
       }
-      // If the acknowledgement is lost, the leader merely waits for its timeout.
+      // The acknowledgement is a one-way message. Losing it is harmless: the leader just waits until its timeout.
       deps.onAssignments(message, () => {
         if (!session || isOver) return;
         connection.note("assignments-applied", { sessionId: session.sessionId, generation });

@@ -1,7 +1,7 @@
 /**
- * Checks that a session's assignment messages arrive in order and without loss. Each message has a sequence number
- * (generation), and the first must be a complete set. The session is ended if a number is skipped, or if a message that
- * the leader reports as sent never arrives. The next session then resynchronizes.
+ * Checks that assignment messages from the leader arrive in order and without loss. Each message has a sequence number
+ * (generation). The first message must contain all assignments. The session is closed if a number is skipped, or if the
+ * leader reports a message that never arrives. The next session then resynchronizes.
  */
 import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
 import type { AssignmentCache } from "./assignment-cache.ts";
@@ -20,7 +20,10 @@ export type Generations = {
   sent(generation: number): void;
 };
 
-/** Passes assignments in order to `deliver`, and calls `onGap` with a reason if the session must end. */
+/**
+ * Passes assignment messages to `deliver` in order. If a message is lost, calls `onGap` with a reason, and the session
+ * must end.
+ */
 export function followGenerations(options: {
   holding: AssignmentCache;
   unpack(step: Uint8Array): SharedUpdate | undefined;
@@ -30,8 +33,8 @@ export function followGenerations(options: {
   const { holding, deliver, onGap } = options;
   let generation = 0;
   /**
-   * Set while the leader has sent more messages than this node has received: the last sequence number received, and
-   * since when it has not advanced.
+   * Set while messages from the leader are outstanding. `generation` is the last sequence number received, and
+   * `sinceMs` is when the wait for the next message began.
    */
   let behind: { generation: number; sinceMs: number } | undefined;
   return {

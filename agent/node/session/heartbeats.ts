@@ -11,15 +11,15 @@ import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { sessionKeepaliveMs } from "../../../net/rpc/keepalive.ts";
 
 /**
- * How many heartbeats may stay unanswered before the node ends the session. It is half the number after which the
- * leader marks the node down, which leaves time to find another leader.
+ * The node ends its session after this many unanswered heartbeats. The leader marks a node down after twice as many
+ * missed heartbeats, so the node has time to find a new leader first.
  */
 const HEARTBEAT_UNANSWERED_MAX = HEARTBEAT_MISSED_MAX / 2;
 /** Upper limit of the response timeout, so that a long heartbeat period does not delay detecting a broken link. */
 const HEARTBEAT_TIMEOUT_MS_MAX = 10_000;
 /**
- * Response timeout of an extra heartbeat sent by `probe`. It is shorter than usual, because a task status report is
- * waiting to be delivered.
+ * The response timeout for the extra heartbeat that `probe` sends. It is shorter than the normal timeout, because a
+ * task status report is waiting to be delivered.
  */
 const PROBE_TIMEOUT_MS = 5_000;
 

@@ -1,4 +1,7 @@
-/** The managers that a node can open a session with: those listed by the last leader, then those from node.json. */
+/**
+ * Tracks the managers that a node can connect to. The managers that the last leader listed come first, followed by
+ * those stored in node.json.
+ */
 import type { NamedManagers } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress, RpcMethods } from "../../../net/rpc/methods.ts";
 
@@ -22,8 +25,8 @@ export function createKnownManagers(ports: {
 }): KnownManagers {
   let learned: ManagerAddress[] = [];
   /**
-   * The address last returned by the round robin. Following a redirect does not change it; otherwise a manager that
-   * redirects to a dead leader would be retried forever.
+   * The manager address that the round robin returned last. Following a redirect does not change it, because a manager
+   * that redirects to a dead leader would then be retried forever.
    */
   let triedLast: string | undefined;
   const learn = (managers: ManagerAddress[]) => {
@@ -38,8 +41,8 @@ export function createKnownManagers(ports: {
       if (managers.length === 0) return;
       learn(managers);
       const nodeIds = managers.slice(0, MANAGERS_MAX).map(({ nodeId }) => nodeId);
-      // Version 0.1.0 does not send the Raft index at which the list was valid (`asOf`), so treat its list as the
-      // newest until the next response.
+      // Version 0.1.0 does not send the Raft index (`asOf`) of its manager list. Treat such a list as the newest until
+      // the next response.
       ports.onNamed?.(named ?? { nodeIds, asOf: Number.MAX_SAFE_INTEGER });
     },
     next: (justAsked, avoided) => {

@@ -1,6 +1,6 @@
 /**
- * Chooses the manager to contact for each attempt to open a session. Follows redirects to the leader or to a follower
- * that relays the session, and backs off after failures.
+ * Chooses which manager to contact when this node tries to open a session. A manager may redirect the node to the
+ * leader, or to a follower that acts as a relay. This module follows those redirects, and backs off after failures.
  */
 import { backOffMs } from "../../../core/back-off.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
@@ -9,16 +9,20 @@ import type { SessionEnd } from "./session-end.ts";
 
 const BACKOFF_MS_MIN = 100;
 const BACKOFF_MS_MAX = 2_000;
-/** Consecutive redirects that are followed immediately before the back-off applies. */
+/** The node follows this many redirects in a row without waiting. After that, it backs off. */
 const REDIRECTS_MAX = 3;
 
 export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
-  /** Addresses whose last dial failed. Tried last, because another dial timeout could get this node marked down. */
+  /**
+   * The addresses whose last dial failed. They are tried last, because waiting for another dial timeout could cause
+   * this node to be marked down.
+   */
   const unreachable = new Set<string>();
-  /** The manager that the last attempt redirected to. */
+  /** The manager to which the last connection attempt was redirected. */
   let leader: ManagerAddress | undefined;
   /**
-   * The leader that last redirected this node to a relay, which is a follower that forwards the session to the leader.
+   * The leader that last redirected this node to a relay. A relay is a follower that forwards the session to the
+   * leader.
    */
   let sentBy: ManagerAddress | undefined;
   /** The follower that relayed the last session to the leader. It is tried again before the other managers. */
@@ -31,7 +35,8 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
   return {
     unreachable,
     /**
-     * Returns true if a relaying follower has failed, in which case the next session must go directly to the leader.
+     * Returns true if the next session must go directly to the leader, because relaying it through a follower has
+     * failed.
      */
     needsDirectSession: () => needsDirectSession,
 
@@ -45,7 +50,10 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
       return target;
     },
 
-    /** Records the result of an attempt. Returns the back-off in ms, or undefined to retry immediately. */
+    /**
+     * Records the result of an attempt to connect to a manager. Returns the back-off in ms, or undefined to retry
+     * immediately.
+     */
     record: (target: ManagerAddress | undefined, end: SessionEnd): number | undefined => {
       if (end.keepsRelay) relay = target;
       if (end.wasConnected) {

@@ -14,7 +14,10 @@ export type SessionEnd = {
    * that follower.
    */
   isSentToRelay?: boolean;
-  /** True if a follower was relaying the session, and the node can use the same follower to reach the next leader. */
+  /**
+   * True if a follower relayed this session to the leader, and the node can also use that follower to reach the next
+   * leader.
+   */
   keepsRelay?: boolean;
   wasConnected: boolean;
 };

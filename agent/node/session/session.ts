@@ -39,16 +39,16 @@ export type SessionDeps = {
   managers(): ManagerAddress[];
   connect(addr: string): Promise<RpcConnection>;
   /**
-   * Returns the node's description for the leader. It is called for every connection attempt, and the attempt is
-   * retried if it fails.
+   * Returns the node description to send to the leader. It is called on every connection attempt. If it throws, the
+   * connection attempt is retried.
    */
   description(): Promise<NodeDescription>;
   dataPathAddr: string;
   /** The address at which other managers would dial this node if it were a manager. */
   advertiseAddr?: string;
   /**
-   * Receives assignments in order. If an acknowledgement is requested, call `applied` once the load balancer reflects
-   * them.
+   * Receives the leader's assignments (this node's desired state) in order. If the message asks for an acknowledgement,
+   * call `applied` once the load balancer has been updated.
    */
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
   /** Decodes an assignment update that the leader broadcast to all nodes. @default unpackUpdate */
@@ -58,8 +58,8 @@ export type SessionDeps = {
   /** Called with the list of Raft members whenever a response from the leader includes that list. */
   onNamed?(managers: NamedManagers): void;
   /**
-   * True if the session may go through a follower that relays it to the leader. False on managers, which always connect
-   * directly.
+   * True if this node may connect to the leader through another manager, which acts as a relay. False on managers,
+   * which always connect directly.
    */
   readonly mayBeRelayed?: boolean;
   /** Called with the cluster's feature level when a session opens. */
@@ -77,8 +77,8 @@ export type SessionDeps = {
 export type Session = {
   close(): void;
   /**
-   * Queues task statuses, which are sent in batches within 50 ms and retried until acknowledged. Pass `areAll` as true
-   * once the status of every task has been queued in this session.
+   * Queues task statuses. They are sent in batches within 50 ms and retried until acknowledged. Set `areAll` once every
+   * task's status has been queued in this session.
    */
   reportStatuses(statuses: StatusReport[], areAll?: boolean): void;
   isConnected(): boolean;
@@ -91,7 +91,10 @@ export type Session = {
   leaderIs(leader: ManagerAddress): void;
   /** Reopens the session with the same manager, in order to send the new `description()`. */
   descriptionChanged(): void;
-  /** Resolves once a session is open. @throws {ClusterError} deadline, with the last disconnect reason. */
+  /**
+   * Resolves once a session is open.
+   * @throws {ClusterError} with code `deadline` on timeout. The error includes the reason for the last disconnect.
+   */
   waitConnected(timeoutMs: number): Promise<void>;
 };
 
@@ -100,7 +103,7 @@ type CurrentSession = OpenSession & { manager: ManagerAddress };
 export function startSession(ports: SessionDeps): Session {
   let current: CurrentSession | undefined;
   let isClosed = false;
-  /** The connection of the attempt in progress. */
+  /** The connection that is currently being used to open a session. */
   let dialed: RpcConnection | undefined;
   /** A leader that was reported through `leaderIs`, but that no connection attempt has tried yet. */
   let hinted: ManagerAddress | undefined;
@@ -283,7 +286,9 @@ function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
       if (state === "connected") for (const resolve of waiters) resolve();
       ports.onState(state, reason, isRejected);
     },
-    /** Records the final reason for callers that are still waiting, without calling `onState`. */
+    /**
+     * Records why the session was closed, for callers that are still waiting for it to open. Does not call `onState`.
+     */
     close: (reason: string) => {
       told = { state: "disconnected", reason };
     },

@@ -12,10 +12,13 @@ import type { Logger } from "../../host/logger.ts";
 
 /** Timeout of the notice, long enough for an election if the stopping node was the leader. */
 const NOTICE_TIMEOUT_MS = 2_000;
-/** Timeout for `systemctl` on a busy host. */
+/** The timeout for `systemctl`, long enough for a busy host. */
 const SYSTEMD_TIMEOUT_MS = 1_000;
 
-/** Sends the notice. Call it after the session has closed; `managers` excludes this node. */
+/**
+ * Tells the managers that this agent is stopping. Call it after the session has closed. `managers` must not include
+ * this node.
+ */
 export async function sendShutdownNotice(options: {
   pool: RpcPool;
   managers: ManagerAddress[];
@@ -38,8 +41,8 @@ export async function sendShutdownNotice(options: {
 }
 
 /**
- * Determines why the agent is stopping by asking systemd whether the host is shutting down, in which case the
- * containers stop too. Without systemd, an agent restart is assumed.
+ * Determines why the agent is stopping. It asks systemd whether the host is shutting down, because the containers then
+ * stop too. Without systemd, it assumes an agent restart.
  */
 export async function reasonToStop(): Promise<ShutdownReason> {
   const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });

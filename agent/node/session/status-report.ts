@@ -25,14 +25,14 @@ export type ReportedSession = {
 };
 
 export type StatusReports = {
-  /** Queues task statuses. Pass `areAll` as true once the status of every task has been queued in this session. */
+  /** Queues task statuses. Set `areAll` once every task's status has been queued in this session. */
   add(statuses: readonly StatusReport[], areAll: boolean): void;
   /** Sends the queued statuses over a newly opened session. */
   begin(): void;
   stop(): void;
 };
 
-/** Creates the queue, which sends over the session that `current` returns. */
+/** Creates the queue of task status reports. Reports are sent over the session that `current` returns. */
 export function createStatusReports<S extends ReportedSession>(ports: {
   current(): S | undefined;
   /** Called when a report fails, which may mean that the session is gone. */
@@ -45,8 +45,8 @@ export function createStatusReports<S extends ReportedSession>(ports: {
 }): StatusReports {
   const waiting = new Map<string, TaskStatus>();
   /**
-   * The session in which every task's status has been queued, but the leader has not been told so yet. The report that
-   * empties the queue tells it, through the `hasToldAll` flag.
+   * The session whose leader must still be told that it has received every task's status. It is set once all statuses
+   * are queued. The report that empties the queue then carries the `hasToldAll` flag.
    */
   let toldAllTo: S | undefined;
   let timer: Timer | undefined;

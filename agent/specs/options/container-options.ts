@@ -65,7 +65,10 @@ export type ContainerOption<T = unknown> = {
   doc: string;
   /** The ContainerSpec field with the same meaning. If both are set, their values must be equal. */
   equivalentField?: keyof ContainerSpec;
-  /** If the integration test cannot see the option in `docker inspect`, the reason why. */
+  /**
+   * Explains why the option is not visible in `docker inspect`. Set only for options that the integration test cannot
+   * check there.
+   */
   inspectNote?: string;
   /** The first major version of Docker Engine that supports the option. Older engines silently ignore it. */
   sinceEngine?: number;
@@ -543,7 +546,8 @@ const BY_LABEL = new Map(ROWS.map((row) => [row[1].label, row]));
 /**
  * Merges the `Shoal` fields and `shoal.*` labels into `EngineOptions`, and checks them against the rest of the spec.
  * The function is idempotent and changes no other field.
- * @throws {ClusterError} invalid-argument, naming the label or field and its value.
+ * @throws {ClusterError} with code `invalid-argument` if an option is invalid. The message names the label or field and
+ * its value.
  */
 export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   const template = spec.TaskTemplate;
@@ -591,7 +595,7 @@ export function keepShoalFields(spec: ServiceSpec, before: ServiceSpec): Service
 /**
  * Adds the options to a container create request.
  * @param engineVersion the version of the node's engine, such as 20.10.24.
- * @throws {ClusterError} invalid-argument for an option that this engine would silently ignore.
+ * @throws {ClusterError} with code `invalid-argument` if this engine would silently ignore an option.
  */
 export function applyContainerOptions(
   body: object,
@@ -611,7 +615,10 @@ export function applyContainerOptions(
   }
 }
 
-/** @throws {ClusterError} invalid-argument when the engine's version is known and lower than `sinceEngine`. */
+/**
+ * Checks that the engine is new enough. An unknown version passes.
+ * @throws {ClusterError} with code `invalid-argument` if the engine's version is lower than `sinceEngine`.
+ */
 export function requireEngine(
   what: string,
   { sinceEngine }: { sinceEngine?: number },
@@ -634,7 +641,7 @@ function joined(before: unknown, value: unknown): unknown {
 function fieldsOf(given: ContainerOptions | undefined): Record<string, unknown> {
   for (const [name, value] of Object.entries(given ?? {})) {
     const row = Object.hasOwn(CONTAINER_OPTIONS, name)
-      ? CONTAINER_OPTIONS[name as OptionName] // checked by Object.hasOwn() above
+      ? CONTAINER_OPTIONS[name as OptionName] // The cast is safe because Object.hasOwn() checked the name.
       : undefined;
     const what = `ContainerSpec.Shoal.${name}`;
     if (!row) {

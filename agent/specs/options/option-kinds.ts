@@ -65,7 +65,7 @@ function readSize(text: string): number {
   return Math.trunc(Number(match[1]) * 1024 ** power);
 }
 
-/** A size in bytes. */
+/** Defines an option whose value is a size in bytes. */
 export function size(options: { hasUnlimited?: boolean } = {}): OptionKind<number> {
   const unlimited = options.hasUnlimited ? ", or -1 for no limit" : "";
   return {
@@ -86,7 +86,10 @@ export function word(pattern: RegExp, words: string): OptionKind<string> {
   };
 }
 
-/** A list of strings. With `isSplit` a label holds comma-separated items; otherwise each label holds one item. */
+/**
+ * Returns the option type for a list of strings. If `isSplit` is true, one label holds comma-separated items. Otherwise
+ * each label holds one item.
+ */
 export function list(
   pattern: RegExp,
   words: string,
@@ -144,7 +147,7 @@ export const ports: OptionKind<Record<string, Record<string, never>>> = {
     ),
 };
 
-/** IPv4 addresses by network name. The key "" stands for the service's only network. */
+/** An option that maps network names to IPv4 addresses. If the service has only one network, the key may be "". */
 export const addresses: OptionKind<Record<string, string>> = {
   syntax: "an IPv4 address, or comma-separated network=address pairs",
   isList: true,

@@ -18,7 +18,8 @@ const RESERVED = { ipv4: 3, ipv6: 2 };
 export function renderNetworkStatus(view: ClusterView, { id, subnet, subnet6 }: Network): Json {
   const pool = openAddressPools(view).get(id);
   if (!pool || subnet === undefined) return {};
-  // Each IPv6 address is derived from an IPv4 address, so both subnets have the same number available.
+  // The IPv4 and IPv6 subnets have the same number of free addresses, because each IPv6 address is derived from an IPv4
+  // address.
   const status = (reserved: number) => ({
     IPsInUse: pool.used.size + reserved,
     DynamicIPsAvailable: freeCount(pool),

@@ -258,7 +258,10 @@ function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
 const NO_CREDENTIALS = { Config: "", File: "", Registry: "" };
 const NO_CONTEXT = { Disable: false, User: "", Role: "", Type: "", Level: "" };
 
-/** Adds the `empty` fields, which Go always serializes, to the object `given`. Returns null if `given` is absent. */
+/**
+ * Returns `given` with its missing fields filled in from `empty`, because Go always serializes those fields. Returns
+ * null if `given` is absent.
+ */
 function withFields(empty: object, given: unknown): object | null {
   return typeof given === "object" && given !== null ? { ...empty, ...given } : null;
 }
@@ -297,7 +300,7 @@ export function redactServiceSpec(spec: ServiceSpec): ServiceSpec {
 }
 
 const SECOND_NS = 1_000_000_000;
-/** Source: SwarmKit api/defaults/service.go. */
+/** Swarm's default update settings. Source: SwarmKit api/defaults/service.go. */
 const UPDATE_DEFAULTS = {
   Parallelism: 1,
   FailureAction: "pause",
@@ -336,8 +339,8 @@ export function withDefaults(spec: ServiceSpec): ServiceSpec {
       },
       Placement: template.Placement ?? {},
     },
-    // Omit these defaults for jobs, which may not have an update or rollback config. A client that sent the spec back
-    // would get an error.
+    // Omit the update and rollback defaults for jobs, because jobs cannot have these settings. Otherwise a client that
+    // sends the spec back would get an error.
     ...(isJob(spec)
       ? {}
       : {

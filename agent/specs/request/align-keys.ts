@@ -1,6 +1,6 @@
 /**
- * Corrects the letter case of JSON field names to match a schema. Go's decoder ignores case, and scripts rely on that
- * (`"healthCheck"`, `"name"`). Map keys, such as label names, are user data and are not changed.
+ * Corrects the letter case of JSON field names to match a schema. Docker's Go decoder ignores case, so scripts may send
+ * `"healthCheck"` or `"name"`. Map keys, such as label names, are user data and are not changed.
  */
 import type { z } from "zod";
 
@@ -26,8 +26,8 @@ export function alignKeys(value: unknown, schema: z.ZodType): unknown {
   if (innerType) return alignKeys(value, innerType);
   if (definition.type === "pipe") {
     const { in: first, out: last } = definition;
-    // A zod pipe has a transform on one side and the object schema on the other: the schema is `out` for preprocess(),
-    // and `in` for transform().
+    // A zod pipe consists of a transform and a schema. The schema is `out` in a pipe made by preprocess(), and `in` in
+    // a pipe made by transform().
     const isBefore = (first?.def as unknown as Definition | undefined)?.type === "transform";
     const next = isBefore ? last : first;
     return next ? alignKeys(value, next) : value;

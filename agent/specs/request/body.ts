@@ -8,7 +8,8 @@ import { withoutNulls } from "./go-values.ts";
 
 /**
  * Reads the request body and validates it against the schema.
- * @throws {ClusterError} invalid-argument for malformed JSON, or naming the field that has the wrong type.
+ * @throws {ClusterError} with code `invalid-argument` if the JSON is malformed or a field has the wrong type. The
+ * message names that field.
  */
 export async function readBody<T extends z.ZodType>(c: Context, schema: T): Promise<z.output<T>> {
   return parseBody(await c.req.text(), schema);
@@ -16,7 +17,7 @@ export async function readBody<T extends z.ZodType>(c: Context, schema: T): Prom
 
 /**
  * Like readBody(), for a body that has already been read.
- * @throws {ClusterError} invalid-argument
+ * @throws {ClusterError} with code `invalid-argument` if the body is invalid.
  */
 export function parseBody<T extends z.ZodType>(
   text: string,

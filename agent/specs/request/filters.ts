@@ -9,8 +9,8 @@ import { compilePattern } from "./pattern.ts";
 export type Filters = ReadonlyMap<string, readonly string[]>;
 
 /**
- * Accepts `{"key":{"value":true}}` and the legacy `{"key":["value"]}`.
- * @throws {ClusterError} invalid-argument for anything else, and for keys not in `accepted`.
+ * Parses Docker API filters. Accepts `{"key":{"value":true}}` and the legacy `{"key":["value"]}`.
+ * @throws {ClusterError} with code `invalid-argument` for any other format, or for a key that is not in `accepted`.
  */
 export function parseFilters(text: string | undefined, accepted: readonly string[]): Filters {
   const filters = new Map<string, string[]>();
@@ -43,7 +43,7 @@ export function parseFilters(text: string | undefined, accepted: readonly string
 }
 
 /**
- * Parses filters with any keys, for requests whose keys the Docker Engine will validate. Returns undefined if the text
+ * Parses filters without checking their keys, because Docker Engine will validate them. Returns undefined if the text
  * is malformed.
  */
 export function parseAnyFilters(text: string | undefined): Filters | undefined {
@@ -108,9 +108,9 @@ const PATTERNS_MAX = 100;
 const patterns = new WeakMap<readonly string[], readonly ((text: string) => boolean)[]>();
 
 /**
- * Returns true if the key has no filter, or one of its values matches `text` as a regular expression, as in the engine.
- * An invalid or oversized expression is matched as a literal substring.
- * @throws {ClusterError} invalid-argument for too many expressions.
+ * Returns true if `text` matches one of the filter values for `key`, or if `key` has no filter. As in the engine, the
+ * values are regular expressions. An invalid or oversized expression is matched as a literal substring.
+ * @throws {ClusterError} with code `invalid-argument` if there are too many expressions.
  */
 export function matchesPattern(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);

@@ -7,8 +7,8 @@ const YEAR_1_MS = Date.parse("0001-01-01T00:00:00Z");
 const TIME_MS_MAX = Date.UTC(9999, 11, 31, 23, 59, 59, 999);
 
 /**
- * Formats a time as Go's RFC3339Nano does: in UTC, without trailing zeros. An out-of-range value, which an older
- * manager may have stored from a node's report, becomes Go's zero time.
+ * Formats a time as Go's RFC3339Nano does: in UTC, without trailing zeros. An out-of-range value becomes Go's zero
+ * time. Older managers may have stored such values from node reports.
  */
 export function goTime(atMs: UnixMs): string {
   if (!(atMs >= YEAR_1_MS && atMs <= TIME_MS_MAX)) return "0001-01-01T00:00:00Z";
@@ -26,7 +26,7 @@ const VALUES_MAX = 400_000;
 /**
  * Normalizes a parsed body as Go's decoder would. Null fields are removed at every depth, and lone surrogates become
  * U+FFFD so that all managers store the same string.
- * @throws {ClusterError} invalid-argument when the body is nested too deeply or has too many values.
+ * @throws {ClusterError} with code `invalid-argument` if the body is nested too deeply or has too many values.
  */
 export function withoutNulls(value: unknown, valuesMax = VALUES_MAX): unknown {
   return withoutNullsBelow(value, 0, { max: valuesMax, left: valuesMax });
@@ -86,7 +86,7 @@ export function isEmptyMap(value: unknown): boolean {
 
 /**
  * Parses a boolean query parameter. An empty or absent parameter is false.
- * @throws {ClusterError} invalid-argument for values that Go's ParseBool rejects.
+ * @throws {ClusterError} with code `invalid-argument` if Go's ParseBool would reject the value.
  */
 export function parseGoBool(name: string, text: string | undefined): boolean {
   if (text === undefined || text === "") return false;
@@ -97,7 +97,7 @@ export function parseGoBool(name: string, text: string | undefined): boolean {
 
 /**
  * Like parseGoBool(), with the longer error message that Docker uses for some parameters.
- * @throws {ClusterError} invalid-argument
+ * @throws {ClusterError} with code `invalid-argument` if the text is not a boolean.
  */
 export function parseFlag(name: string, text: string | undefined): boolean {
   try {
@@ -109,14 +109,14 @@ export function parseFlag(name: string, text: string | undefined): boolean {
   }
 }
 
-/** Parses a boolean that Docker reads leniently: any value other than the listed ones is true. */
+/** Parses a boolean leniently, as Docker does. Every value is true except "", "0", "no", "false" and "none". */
 export function isTruthy(text: string | undefined): boolean {
   return !["", "0", "no", "false", "none"].includes((text ?? "").trim().toLowerCase());
 }
 
 /**
  * Parses the `version` query parameter of an update.
- * @throws {ClusterError} invalid-argument, with Docker's message, unless it is an unsigned integer.
+ * @throws {ClusterError} with code `invalid-argument` and Docker's message if it is not an unsigned integer.
  */
 export function parseVersion(kind: string, text: string | undefined): number {
   if (text !== undefined && /^\d{1,16}$/.test(text)) return Number(text);

@@ -10,7 +10,10 @@ import type { Service } from "../../../core/objects/service.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
-/** @throws {ClusterError} not-found when nothing matches; invalid-argument when the reference is ambiguous. */
+/**
+ * Finds the object that `ref` refers to.
+ * @throws {ClusterError} with code `not-found` if nothing matches, or `invalid-argument` if `ref` is ambiguous.
+ */
 function find<T extends { id: string }>(
   kind: string,
   ref: string,

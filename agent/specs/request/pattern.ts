@@ -1,6 +1,6 @@
 /**
- * Compiles the regular expressions in API filters, in Go's syntax. Matching takes linear time. JavaScript's RegExp
- * backtracks instead, so a pattern of twenty characters could block a manager for minutes.
+ * Compiles the regular expressions in API filters, which use Go's syntax. Matching takes linear time. JavaScript's
+ * RegExp is not used because it backtracks: a pattern of twenty characters could block a manager for minutes.
  */
 import type * as Re2 from "re2js";
 
@@ -8,13 +8,16 @@ const SOURCE_LENGTH_MAX = 1_000;
 /** Limits the size of a compiled pattern, because matching time is proportional to its number of instructions. */
 const INSTRUCTIONS_MAX = 2_000;
 /**
- * Limits a pattern's estimated size before it is compiled. re2js reports the real size only after compiling, and would
- * compile a pattern of over a million instructions.
+ * Limits a pattern's estimated size, which is checked before compiling. The estimate is needed because re2js reports
+ * the real size only afterwards, and would compile even a pattern of over a million instructions.
  */
 const ESTIMATED_INSTRUCTIONS_MAX = 10_000;
 /** Limits the Unicode classes and ranges in a pattern. Each can take milliseconds to compile if case is ignored. */
 const UNICODE_CLASSES_MAX = 4;
-/** Scales the size estimate of a pattern with Unicode classes: each repetition can copy hundreds of ranges. */
+/**
+ * Multiplies the estimated size of a pattern that has Unicode classes, because each repetition of a class can copy
+ * hundreds of ranges.
+ */
 const UNICODE_COST_FACTOR = 50;
 const UNICODE_CLASS = /\\[pP]|-(?:\\x\{|\P{ASCII})/gu;
 /** A counted repetition, such as `{2,5}`. */
@@ -35,7 +38,8 @@ const TOKEN = new RegExp(
 );
 
 /**
- * Returns a function that tests whether a text contains a match, or `undefined` if the pattern is invalid or too large.
+ * Compiles a regular expression into a function that tests a text for a match. Returns `undefined` if the pattern is
+ * invalid or too large.
  */
 export function compilePattern(source: string): ((text: string) => boolean) | undefined {
   if (!isCheapToCompile(source)) return undefined;
@@ -65,8 +69,8 @@ const countOf = ({ groups }: RegExpExecArray) =>
 
 /** Estimates the size of the compiled pattern. A repetition multiplies only the size of the preceding atom or group. */
 function estimateInstructions(source: string): number {
-  // In "-[:", the bracket may end a range or start a named class such as [:alpha:]. The tokenizer cannot tell which,
-  // so assume the worst case, in which every repetition applies to the whole pattern.
+  // In "-[:", the bracket may end a range or start a named class such as [:alpha:]. The tokenizer cannot tell which.
+  // Assume the worst case: every repetition applies to the whole pattern.
   if (source.includes("-[:")) {
     return [...source.matchAll(REPETITION)].reduce(
       (size, match) => size * countOf(match),

@@ -63,8 +63,8 @@ export function asControlError(error: unknown): unknown {
 }
 
 /**
- * Returns the HTTP status and message for any thrown value. Even an unexpected error's message is returned, because API
- * clients are trusted.
+ * Returns the HTTP status and message for any thrown value. The message of an unexpected error is not hidden, because
+ * API clients are trusted.
  */
 export function renderProblem(error: unknown): Problem {
   if (error instanceof ClusterError) {

@@ -1,6 +1,6 @@
 /**
  * Converts an X-Registry-Auth value to padded base64url. The engine silently treats any other base64 variant as "no
- * credentials", and unpadded values occur in older clients' requests and in stored specs.
+ * credentials". Older clients send unpadded values, and stored specs may contain them.
  */
 export function canonicalRegistryAuth(registryAuth: string): string {
   const bare = registryAuth.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");

@@ -72,7 +72,7 @@ function struct<S extends z.ZodRawShape>(
   return z.object(shape).transform((value) => {
     const kept = omitEmpty(value, options.keep);
     for (const name of options.maps ?? []) {
-      // Drop empty maps, as Go does. `name` is always a field of the shape.
+      // Drop empty maps, as Go does. The cast is safe because `name` is always a field of the schema.
       const field = name as keyof typeof kept;
       if (isEmptyMap(kept[field])) delete kept[field];
     }

@@ -35,7 +35,7 @@ function refuseDriver(name: string | undefined): never {
 
 /**
  * Validates a secret or config and returns the spec to store.
- * @throws {ClusterError} invalid-argument or not-implemented
+ * @throws {ClusterError} with code `invalid-argument` if it is invalid, or `not-implemented` if it is unsupported.
  */
 export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   if (given.Name === "") throw controlError("invalid-argument", "name must be provided");
@@ -64,7 +64,8 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
   }
   if (given.Templating?.Name) {
     const name = `${of.kind} ${given.Name}`;
-    // A template error may quote a config's text, which API users can read anyway, but never a secret's.
+    // A template error may quote the text of a config, because API users can read configs anyway. It must never quote a
+    // secret.
     checkPayloadTemplate(data.toString(), of.isSealed ? { payloadOf: name } : { of: name });
   }
   return {
@@ -76,8 +77,8 @@ export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
 }
 
 /**
- * Decodes base64 strictly; Buffer.from() alone would skip invalid characters.
- * @throws {ClusterError} invalid-argument
+ * Decodes base64 strictly. Buffer.from() alone would skip invalid characters.
+ * @throws {ClusterError} with code `invalid-argument` if the text is not valid base64.
  */
 export function decodeBase64(text: string): Buffer {
   const bare = text.replace(/[\r\n]/g, "");

@@ -15,7 +15,10 @@ import { controlError } from "../request/problem.ts";
 import { type Json, renderNetwork } from "../render/render.ts";
 import type { NetworkCreate } from "../request/spec-schema.ts";
 
-/** With these drivers all nodes share a network segment, so engines with the same subnet would assign duplicate IPs. */
+/**
+ * With these drivers, all nodes share one network segment. If two nodes used the same subnet, their engines would
+ * assign duplicate IPs.
+ */
 const SHARED_SEGMENT_DRIVERS = new Set(["macvlan", "ipvlan"]);
 
 /** Returns true if a cluster network uses an engine driver instead of shoal's overlay. */
@@ -24,8 +27,8 @@ export function isLocalDriver(request: NetworkCreate): boolean {
 }
 
 /**
- * Validates a local-driver network request, without looking at the cluster's state.
- * @throws {ClusterError} forbidden, invalid-argument
+ * Validates a request to create a network with a local driver, without looking at the cluster's state.
+ * @throws {ClusterError} with code `forbidden` or `invalid-argument` if the request is rejected.
  */
 export function checkLocalNetwork(request: NetworkCreate): void {
   const { IPAM, Options } = request;

@@ -36,7 +36,11 @@ export function isClusterNetwork(request: NetworkCreate): boolean {
   return request.Driver === "overlay" || request.Ingress || request.Scope === "swarm";
 }
 
-/** @throws {ClusterError} name-conflict or forbidden for the name of one of the engine's predefined networks. */
+/**
+ * Rejects the names of the engine's predefined networks.
+ * @throws {ClusterError} with code `name-conflict` for `bridge` and `host`, or `forbidden` for the other predefined
+ * names.
+ */
 export function rejectPredefinedName(name: string): void {
   if (!PREDEFINED_NAMES.has(name)) return;
   if (name === "bridge" || name === "host") {
@@ -94,7 +98,8 @@ export function checkNetworkRequest(request: NetworkCreate): void {
 
 /**
  * Allocates the subnet and VXLAN ID, and returns the network object to store through Raft.
- * @throws {ClusterError} `invalid-argument` or `name-conflict`; `failed-precondition` when no subnet is free.
+ * @throws {ClusterError} with code `invalid-argument` for an invalid request, `name-conflict` if the name is taken, or
+ * `failed-precondition` if no subnet is free.
  */
 export function planNetwork(
   view: ClusterView,

@@ -69,8 +69,8 @@ function driverOptionWarnings(spec: Pick<NetworkSpec, "Driver" | "Options" | "En
 }
 
 /**
- * Returns the warnings for a service's network attachments. Warnings about each network's driver options are repeated
- * here, because `docker network create` does not print the warnings that the API returns.
+ * Returns the warnings for a service's network attachments. They include the warnings about each network's driver
+ * options. Users have not seen those yet, because `docker network create` does not print API warnings.
  */
 export function attachmentWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const attachments = spec.TaskTemplate.Networks ?? [];

@@ -1,7 +1,7 @@
 /**
- * The minimum cluster feature level (the feature set that all managers support) for each label added after 0.1.0. An
- * older manager would ignore the label while it is the leader, and would reject every later update of a service that
- * has the label.
+ * For each label added after 0.1.0, the minimum cluster feature level that it requires. The feature level identifies
+ * the features that all managers support. Without this check, an older leader would ignore the label and reject every
+ * later update of the service.
  */
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
@@ -22,7 +22,8 @@ const LEVELS: Record<string, number> = {
 /**
  * Checks that all managers are new enough for the labels that are added or changed. Unchanged labels are always
  * accepted.
- * @throws {ClusterError} `failed-precondition`, naming the label and the managers to upgrade.
+ * @throws {ClusterError} with code `failed-precondition` if a manager is too old. The message names the label and the
+ * managers to upgrade.
  */
 export function requireLabels(view: ClusterView, labels: Labels = {}, before: Labels = {}): void {
   for (const [label, level] of Object.entries(LEVELS)) {

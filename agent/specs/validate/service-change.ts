@@ -72,7 +72,7 @@ export function updateAction(
 /**
  * Checks the version that a client sent with an update, and returns the service's current version. An outdated version
  * is accepted if the service's spec has not changed since that version.
- * @throws {ClusterError} `version-conflict` otherwise.
+ * @throws {ClusterError} with code `version-conflict` if the version is not accepted.
  */
 export function seenVersion(service: Service, version: number): number {
   if (version >= service.specVersion && version <= service.version) return service.version;
@@ -84,9 +84,9 @@ export function sealedAuth(vault: Vault, auth: string | undefined): string | und
 }
 
 /**
- * Returns the service's stored, encrypted registry credentials if they decrypt to `given`. Encrypting `given` again
- * would produce different ciphertext and so change the spec, and every `stack deploy` would then replace the tasks that
- * are still pulling.
+ * Returns the service's stored (encrypted) registry credentials if they decrypt to `given`. They are reused because
+ * encrypting `given` again would produce different ciphertext. That would change the spec, so every `stack deploy`
+ * would replace the tasks that are still pulling.
  */
 export function sameAuth(
   vault: Vault,
@@ -99,7 +99,8 @@ export function sameAuth(
     const opened = canonicalRegistryAuth(openRegistryAuth(vault, stored));
     return opened === canonicalRegistryAuth(given) ? stored : undefined;
   } catch (error) {
-    // The key for the stored credentials is not available. The caller then encrypts the new credentials instead.
+    // The stored credentials cannot be decrypted, because their key is not available. The caller then stores the new
+    // credentials instead.
     if (error instanceof ClusterError) return undefined;
     throw error;
   }

@@ -103,7 +103,8 @@ function hostsWarning(line: string): string | undefined {
 }
 
 /**
- * Warns if MaxAttempts can never be reached, because the delays between that many restarts exceed the restart window.
+ * Warns if MaxAttempts can never be reached. This happens when the restart delays for that many attempts add up to more
+ * than the restart window.
  */
 function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
   const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};

@@ -11,8 +11,8 @@ import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 
 /**
- * The maximum JSON size of a spec. Every task stores a copy, and Linux limits arguments plus environment to 2 MiB.
- * Source: SwarmKit manager/state/raft, which has the same limit per transaction.
+ * The maximum size of a spec as JSON. The size is limited because every task stores a copy, and because Linux limits
+ * arguments plus environment to 2 MiB. Source: SwarmKit manager/state/raft, which has the same limit per transaction.
  */
 export const SPEC_BYTES_MAX = 1.5 * 1024 * 1024;
 /** The smallest CPU quota that the kernel supports: 1 ms per 100 ms period. */
@@ -30,7 +30,7 @@ export function normalizePath(path: string): string {
   return posix.resolve("/", path);
 }
 
-/** Returns an error message that names the largest part of the spec if the spec is too large. */
+/** Returns an error message if the spec is too large. The message names the largest part of the spec. */
 export function sizeProblem(spec: ServiceSpec): string | undefined {
   const sizeOf = (value: unknown) => Buffer.byteLength(JSON.stringify(value ?? null));
   const size = sizeOf(spec);
@@ -191,7 +191,7 @@ function processProblem(container: ContainerSpec): string | undefined {
   return undefined;
 }
 
-/** Source: moby/sys/signal, ParseSignal. */
+/** Returns true if the text is a valid signal name or number. Source: moby/sys/signal, ParseSignal. */
 function isSignal(text: string): boolean {
   const number = Number(text);
   if (Number.isInteger(number)) return number > 0;

@@ -58,7 +58,10 @@ function notYet(what: string, instead: string): never {
   throw controlError("not-implemented", `${what} not supported yet: ${instead}`);
 }
 
-/** @throws {ClusterError} invalid-argument unless the name is a valid DNS label. */
+/**
+ * Validates an object's name.
+ * @throws {ClusterError} with code `invalid-argument` if the name is not a valid DNS label.
+ */
 export function validateName(name: string): void {
   if (name === "") refuse("meta: name must be provided");
   if (name.length > NAME_LENGTH_MAX) refuse(`name must be ${NAME_LENGTH_MAX} characters or fewer`);
@@ -66,9 +69,10 @@ export function validateName(name: string): void {
 }
 
 /**
- * Converts a request to the stored form: exactly one mode with its counts, networks only in TaskTemplate, and an
- * explicit runtime. resolveNetworks() converts network names to IDs afterwards.
- * @throws {ClusterError} not-implemented for an unsupported runtime; invalid-argument for more than one mode.
+ * Converts a requested spec to the stored form. That form has exactly one mode with its counts, an explicit runtime,
+ * and networks only in TaskTemplate. resolveNetworks() converts network names to IDs afterwards.
+ * @throws {ClusterError} with code `not-implemented` if the runtime is unsupported, or `invalid-argument` if more than
+ * one mode is set.
  */
 export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
   const { Networks: legacyNetworks, Mode, ...rest } = parsed;
@@ -152,9 +156,10 @@ function storedMode(mode: ParsedServiceSpec["Mode"]): ServiceSpec["Mode"] {
 }
 
 /**
- * Replaces network names with IDs. If a network is not in the cluster, returns its name in `unknown`, so that the
- * caller can check whether it is a local engine network and report that.
- * @throws {ClusterError} invalid-argument for a network that is ambiguous, listed twice or not usable by services.
+ * Replaces the spec's network names with IDs. If a network is not in the cluster, its name is returned in `unknown`.
+ * The caller can then check whether it is a local engine network and say so in the error.
+ * @throws {ClusterError} with code `invalid-argument` if a network is ambiguous, listed twice or not usable by
+ * services.
  */
 export function resolveNetworks(
   view: ClusterView,
@@ -188,9 +193,10 @@ export function resolveNetworks(
 }
 
 /**
- * Validates a spec whose networks are resolved. `service` is the service being updated, if any.
- * @throws {ClusterError} invalid-argument or not-implemented; failed-precondition for a label that some managers do not
- * support yet.
+ * Validates a service spec. Its network references must already be resolved. `service` is the service being updated, if
+ * any.
+ * @throws {ClusterError} with code `invalid-argument` or `not-implemented` if the spec is invalid or unsupported.
+ * @throws {ClusterError} with code `failed-precondition` if the spec has a label that some managers do not support yet.
  */
 export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, service?: Service): void {
   validateName(spec.Name);
@@ -406,9 +412,10 @@ function otherServiceSpecs(view: ClusterView, ownId: string | undefined): Servic
 }
 
 /**
- * Validates the target spec of a manual rollback. It was valid when it was set, but other services may have taken its
- * names or addresses since.
- * @throws {ClusterError} invalid-argument, failed-precondition, or in-use.
+ * Validates the target spec of a manual rollback. The spec was valid when it was set, but other services may have taken
+ * its names or addresses since.
+ * @throws {ClusterError} with code `invalid-argument`, `failed-precondition` or `in-use` if the spec is no longer
+ * valid.
  */
 export function validateRollback(view: ClusterView, service: Service, to: ServiceSpec): void {
   const problem = statefulProblem(to) ?? slotNameProblem(to, otherServiceSpecs(view, service.id));
@@ -539,7 +546,7 @@ const IMAGE = new RegExp(
   `^(?:${DOMAIN}/)?${COMPONENT}(?:/${COMPONENT})*(?::${TAG})?(?:@${DIGEST})?$`,
 );
 
-/** Source: distribution/reference, grammar of references. */
+/** Reports whether the text is a valid image reference. Source: the reference grammar in distribution/reference. */
 function isImageReference(reference: string): boolean {
   // Reject a bare image ID, which has no repository to pull from.
   return IMAGE.test(reference) && !/^[0-9a-f]{64}$/.test(reference);

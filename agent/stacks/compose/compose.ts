@@ -36,7 +36,8 @@ const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 
 /**
  * Returns the stack model and the warnings for a set of Compose files.
- * @throws {ClusterError} invalid-argument, with one line per problem giving its position, key, value and remedy.
+ * @throws {ClusterError} with code `invalid-argument` if the files are invalid. The message has one line per problem,
+ * with its position, key, value and remedy.
  */
 export function composeToModel(input: ComposeInput): ComposeResult {
   const report = newReport(input.files);
@@ -52,8 +53,9 @@ export function composeToModel(input: ComposeInput): ComposeResult {
 }
 
 /**
- * Returns the paths, as written, of the env, label, secret and config files that the Compose files refer to.
- * @throws {ClusterError} invalid-argument when the Compose files cannot be parsed.
+ * Returns the paths of the env, label, secret and config files that the Compose files refer to. The paths are returned
+ * as written.
+ * @throws {ClusterError} with code `invalid-argument` if the Compose files cannot be parsed.
  */
 export function neededContents(input: Omit<ComposeInput, "contents" | "stack">): string[] {
   // Ignore invalid values here: composeToModel() reports them together with all other problems.
@@ -69,7 +71,10 @@ export function neededContents(input: Omit<ComposeInput, "contents" | "stack">):
   return [...new Set(paths)];
 }
 
-/** Returns the images of all services. @throws {ClusterError} invalid-argument when the files cannot be read. */
+/**
+ * Returns the images of all services.
+ * @throws {ClusterError} with code `invalid-argument` if the files cannot be read.
+ */
 export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): string[] {
   const ignored = newReport(input.files);
   const services = sectionOf(ignored, readFiles(ignored, input), "services");
@@ -80,7 +85,7 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
 
 /**
  * Parses, interpolates, expands and merges the files. Invalid values are added to `report`.
- * @throws {ClusterError} invalid-argument when a file cannot be parsed.
+ * @throws {ClusterError} with code `invalid-argument` if a file cannot be parsed.
  */
 function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
   const length = files.reduce((sum, { text }) => sum + text.length, 0);

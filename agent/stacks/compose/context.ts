@@ -25,8 +25,8 @@ export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
 };
 
 /**
- * Reads a top-level declaration. Accepts both `external: true` and the older `external: {name: …}`. On an external
- * resource, the keys in `ignored` cause a warning instead of an error.
+ * Reads a top-level resource declaration of a Compose file. Accepts both `external: true` and the older `external:
+ * {name: …}`. On an external resource, the keys in `ignored` cause a warning instead of an error.
  */
 export function readDeclared(
   report: Report,

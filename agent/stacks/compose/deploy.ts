@@ -24,8 +24,8 @@ const MODES = ["replicated", "global", "replicated-job", "global-job"] as const;
 const CONDITIONS = ["none", "on-failure", "any"] as const;
 
 /**
- * Reads the child of `parent` named by the last segment of the dotted `path`, and reports its unsupported keys. Returns
- * `undefined` if the child is absent.
+ * Returns the section of `parent` whose key is the last segment of the dotted `path`, or `undefined` if there is none.
+ * Unsupported keys in the section are reported.
  */
 function section(report: Report, parent: Node | undefined, path: string): Mapping | undefined {
   const map = readMap(report, child(parent, path.slice(path.lastIndexOf(".") + 1)));

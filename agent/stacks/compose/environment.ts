@@ -10,7 +10,8 @@ import { NUL, NUL_PROBLEM, reportInvalidValue, type Report, warn } from "./repor
 type Variables = Map<string, string | null>;
 
 /**
- * The total size limit for env_file and label_file. A shared file counts once per service, as each spec stores a copy.
+ * The total size limit for env_file and label_file contents. A file used by several services counts once for each,
+ * because each service spec stores a copy.
  */
 export const NAMED_FILES_BYTES_MAX = 2 * 1024 * 1024;
 

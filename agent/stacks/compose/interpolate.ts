@@ -1,6 +1,6 @@
 /**
- * Interpolates `$NAME`, `${NAME}` and the forms with a default, an error message or an alternative, which can be
- * nested. Only values are interpolated, not keys.
+ * Interpolates variables in a Compose file: `$NAME`, `${NAME}`, and the forms with a default, an error message or an
+ * alternative value. These forms can be nested. Only values are interpolated, not keys.
  *
  * Source: Compose specification, Interpolation.
  */
@@ -83,8 +83,8 @@ type Expansion = {
   unset: Set<string>;
   lengthMax: number;
   /**
-   * True while expanding the default in `${NAME:-default}`. As in the Docker CLI, a password hash such as `$2y$05$…` is
-   * kept literally there.
+   * True while expanding the default value in `${NAME:-default}`. In a default value, a password hash such as
+   * `$2y$05$…` is not interpolated. The Docker CLI behaves the same way.
    */
   isDefault?: true;
 };

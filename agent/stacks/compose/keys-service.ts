@@ -6,7 +6,7 @@ const BY_NAME = "services on a shared network resolve each other by name";
 
 /** Describes a key that maps to a field of ContainerSpec. */
 const container = (field: string) => ({ to: `ContainerSpec.${field}` });
-/** Describes a key that Docker Swarm ignores and shoal maps to a field of ContainerSpec.Shoal. */
+/** Describes a Compose key that maps to a field of ContainerSpec.Shoal. Docker Swarm ignores these keys. */
 const shoal = (field: string) => ({ to: `Shoal.${field}` });
 
 export const SERVICE_KEYS: KeyRules = {

@@ -30,8 +30,8 @@ const REPLACED = new Set([
 const NAMED = new Set(["services", "networks", "volumes", "secrets", "configs"]);
 const NAMED_WITHIN = new Set(["services.*.networks", "services.*.ulimits"]);
 /**
- * If a later Compose file adds this key to a resource, the earlier definition is discarded, because its settings do not
- * apply to an external resource.
+ * The Compose key that marks a resource as external. If a later file adds this key, the resource's earlier definition
+ * is discarded, because its settings no longer apply.
  */
 const EXTERNAL_KEY = "external";
 
@@ -104,7 +104,10 @@ function resetFirst(map: Mapping): Mapping {
   return mapNode(map, entries);
 }
 
-/** Docker sorts mounts by target when there are several files. Source: docker/cli compose/loader/merge.go. */
+/**
+ * Sorts each service's mounts by target if several files were merged, as Docker does. Source: docker/cli
+ * compose/loader/merge.go.
+ */
 function sortMounts(file: Mapping, isMerged: boolean): Mapping {
   const services = file.entries.get("services");
   if (!isMerged || services?.kind !== "map") return file;

@@ -100,7 +100,7 @@ function readIpam({ report }: Context, node: Node | undefined): NetworkModel["IP
   };
 }
 
-/** Reads `network_mode`. Reports `service:` modes and a mode that is combined with `networks`. */
+/** Reads `network_mode`. Reports an error if the mode is `service:<name>`, or if the service also has `networks`. */
 export function readNetworkMode(context: Context, service: Mapping): string | undefined {
   const { report } = context;
   const node = child(service, "network_mode");

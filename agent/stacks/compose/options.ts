@@ -30,8 +30,8 @@ type Read = (report: Report, node: Node) => unknown;
 const RATE_MAX = Number.MAX_SAFE_INTEGER;
 const whole: Read = (report, node) => readInteger(report, node, { min: -1_000, max: RATE_MAX });
 /**
- * Matches the periodic values of `pull_policy`. They are accepted without effect, because by default the registry is
- * checked for every new task.
+ * Matches the `pull_policy` values that ask for periodic pulls. They are accepted but have no effect, because by
+ * default every new task already checks the registry.
  */
 const REFRESH_POLICY = /^(?:daily|weekly|refresh|every_(?:\d+[wdhms])+)$/;
 

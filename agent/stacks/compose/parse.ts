@@ -117,8 +117,9 @@ function parseText(text: string, lineCounter: LineCounter): Document | undefined
 }
 
 /**
- * Resolves all aliases in one pass, in file order because an anchor can be redefined. The library's own lookup is too
- * slow: it searches the whole file for each alias and copies the path to every node that it visits.
+ * Resolves all YAML aliases in one pass. The pass follows file order, because an anchor can be redefined. The YAML
+ * library's own lookup is too slow: it searches the whole file for each alias, and copies the path of every node that
+ * it visits.
  */
 function aliasTargets(document: Document): Map<Alias, unknown> {
   const anchored = new Map<string, unknown>();

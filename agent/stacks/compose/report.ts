@@ -52,7 +52,7 @@ export function warn(report: Report, node: Node, why: string): void {
 
 /**
  * Throws if any problems were reported. If a value has several problems, only the first is shown.
- * @throws {ClusterError} invalid-argument, with one problem per line, in file order.
+ * @throws {ClusterError} with code `invalid-argument`. The message lists one problem per line, in file order.
  */
 export function throwProblems({ files, problems, unusualWhitespace }: Report): void {
   if (problems.length === 0) return;

@@ -43,7 +43,10 @@ const OOM_SCORE_MAX = 1_000;
 const LIMIT_MIN = -1;
 const ALL_CAPABILITIES = "ALL";
 
-/** Returns the service's spec and the keys of its networks. `services` is the file's whole services section. */
+/**
+ * Returns the service's spec and the Compose file keys of its networks. `services` is the file's whole `services`
+ * section.
+ */
 export function readService(
   context: Context,
   key: string,
@@ -258,7 +261,7 @@ function readHosts(report: Report, node: Node | undefined): string[] {
   });
 }
 
-/** Source: docker/cli opts.EffectiveCapAddCapDrop. */
+/** Reads and normalizes `cap_add` and `cap_drop`. Source: docker/cli opts.EffectiveCapAddCapDrop. */
 function readCapabilities(report: Report, service: Mapping): { add: string[]; drop: string[] } {
   const read = (key: string) => {
     const names = (readTexts(report, child(service, key)) ?? []).map(capabilityName);

@@ -165,7 +165,8 @@ function readBind(
 }
 
 /**
- * Resolves a bind mount's source: `~` against `HOME`, and a relative path against `PWD` (the first file's directory).
+ * Makes a bind mount's source path absolute. `~` expands to `HOME`. A relative path is resolved against `PWD`, which is
+ * the directory of the first Compose file.
  */
 function absolute({ report, env }: Context, volume: Mapping, source: string): string {
   if (/^~(?:\/|$)/.test(source) && env["HOME"]) return posix.join(env["HOME"], source.slice(1));

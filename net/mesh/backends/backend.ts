@@ -29,21 +29,20 @@ export type MeshBackend = {
   /** Sysctls that this backend needs in addition to the common set. */
   readonly sysctls: readonly MeshSysctl[];
   /**
-   * The accept rules that this backend needs in the INPUT chain if the host has a firewall there, in `iptables -S` form
-   * without the chain name.
+   * The accept rules that this backend needs if a host firewall filters the INPUT chain. They are in `iptables -S`
+   * form, without the chain name.
    */
   readonly inputRules: readonly string[];
   /**
    * Tests whether the host supports this backend, using the rules for `sample`.
-   * @throws {ClusterError} unavailable if it does not. The message includes the remedy.
+   * @throws {ClusterError} with code `unavailable` if it does not. The message includes the remedy.
    */
   probe(sample: FilterPlan): Promise<void>;
   /**
-   * Installs the rules for the desired IPv4 state (`plan`) and IPv6 state (`plan6`) in as few transactions as possible:
-   * one for nftables, one per table for iptables, one per object for IPVS. After a failure, the next call rewrites all
-   * rules. Without `plan6`, IPv6 rules are removed. An IPv6 failure does not affect IPv4 and is reported by
-   * `problem()`.
-   * @throws {ClusterError} unavailable with the command's error output.
+   * Installs the rules for the desired IPv4 state (`plan`) and IPv6 state (`plan6`). Without `plan6`, the IPv6 rules
+   * are removed. nftables uses one transaction, iptables one per table, and IPVS one per object. After a failure, the
+   * next call rewrites all rules. An IPv6 failure does not affect IPv4, and is reported by `problem()`.
+   * @throws {ClusterError} with code `unavailable` if a command fails. The message includes its error output.
    */
   apply(plan: FilterPlan, plan6?: FilterPlan): Promise<void>;
   /**
@@ -60,7 +59,7 @@ export type MeshBackend = {
   /**
    * Returns the connection count of each virtual IP and published port, or an empty list if the kernel does not support
    * counters.
-   * @throws {ClusterError} unavailable if the counters cannot be read.
+   * @throws {ClusterError} with code `unavailable` if the counters cannot be read.
    */
   readConnections(): Promise<ConnectionCount[]>;
   /** Reports whether the kernel has any of this backend's objects, for example from an earlier run. */
@@ -74,8 +73,8 @@ export type CommandResult = { code: number; stdout: string; stderr: string };
 export type RunCommand = (argv: string[], stdin?: string) => Promise<CommandResult>;
 
 /**
- * Far longer than any networking command needs. The timeout keeps a hung command from blocking all further network
- * updates.
+ * The timeout for a networking command, far longer than any command needs. It keeps a hung command from blocking all
+ * further network updates.
  */
 const COMMAND_TIMEOUT_MS = 60_000;
 
@@ -138,7 +137,10 @@ export function errorLinesOf(result: CommandResult): string[] {
 /** Returns helpers that run a read-only command and return its output. */
 export function commandReaders(run: RunCommand) {
   return {
-    /** @throws {ClusterError} unavailable when the command fails. */
+    /**
+     * Runs the command and returns its output.
+     * @throws {ClusterError} with code `unavailable` if the command fails.
+     */
     read: async (argv: string[]): Promise<string> => {
       const result = await run(argv);
       if (result.code === 0) return result.stdout;

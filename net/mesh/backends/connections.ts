@@ -11,7 +11,10 @@ import type { FilterPlan } from "../plan/plan.ts";
 
 /** The minimum time for which the counters are cached after they are read from the kernel. */
 const FRESH_MS = 1_000;
-/** Cache the counters for 20 times as long as they took to read, which limits polling to about 5% of the time. */
+/**
+ * The counters are cached for this many times as long as they took to read. This limits reading to about 5% of the
+ * time.
+ */
 const READ_COST_FACTOR = 20;
 /**
  * A stored total is dropped once its kernel counter has been missing from this many reads. A counter may be missing

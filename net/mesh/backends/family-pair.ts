@@ -11,7 +11,7 @@ export type FamilyBackend = {
   /**
    * Installs the rules for `plan`, the desired state of this address family. `ipv4` is the desired IPv4 state, which
    * the IPv6 backend also needs.
-   * @throws {ClusterError} unavailable with the command's error output.
+   * @throws {ClusterError} with code `unavailable` if a command fails. The message includes the command's error output.
    */
   apply(plan: FilterPlan, ipv4: FilterPlan): Promise<void>;
   /**
@@ -31,8 +31,10 @@ export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "mend" | "isPre
  */
 export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair {
   /**
-   * Whether IPv6 rules should exist (`wanted`), are known to be absent, or may remain from an earlier agent process
-   * (`unknown`).
+   * The state of the IPv6 rules:
+   * - `wanted`: they should exist.
+   * - `absent`: they are known not to exist.
+   * - `unknown`: an earlier agent process may have left some behind.
    */
   let state: "unknown" | "wanted" | "absent" = "unknown";
   let wanted: { plan: FilterPlan; ipv4: FilterPlan } | undefined;

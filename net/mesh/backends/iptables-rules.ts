@@ -218,14 +218,16 @@ function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void 
   raw.set(`${own}OUT`, [
     ...dropPlaintextRules(plan, "out"),
     ...tunnelPorts(plan).map((port) => `-p udp -m udp --dport ${port} -j CT --notrack`),
-    // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
+    // Drop outgoing ICMP redirects, because they would make clients bypass the load balancer. The kernel sends them if
+    // the host-wide sysctl enables them.
     `-o ${BRIDGE_PATTERN} -p icmp -m icmp --icmp-type 5 -j DROP`,
   ]);
 }
 
 /**
- * Adds the rules that run before conntrack. They drop spoofed source addresses, and put connections from external
- * clients in a separate conntrack zone for each node through which they entered the cluster.
+ * Adds the rules that run before conntrack. They drop packets with spoofed source addresses. They also assign each
+ * connection from an external client to a conntrack zone. There is one zone for each node through which such
+ * connections enter the cluster.
  */
 function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: RuleContext): void {
   const words = syntaxOf(plan.family);
@@ -284,8 +286,9 @@ function addIngressMarks({
   ]);
   mangle.set(`${own}PRE`, [
     `-i ${mesh} -g ${own}MESH`,
-    // Read the node index from the connection mark only if the original destination is a task address, which shows that
-    // another node forwarded the connection. On other connections, the same mark bits may belong to other software.
+    // Read the node index from the connection mark only if another node forwarded the connection. Such connections have
+    // a task address as their original destination. On other connections, the same mark bits may belong to other
+    // software.
     ...pools.map(
       (block) =>
         `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${own}BACK`,
@@ -302,7 +305,9 @@ function addIngressMarks({
   ]);
 }
 
-/** Blocks containers on internal networks from the host and its published ports, except for DNS and ping. */
+/**
+ * Blocks traffic from containers on internal networks to the host and its published ports. DNS and ping are allowed.
+ */
 function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: string): string[] {
   const { bits, icmp } = syntaxOf(plan.family);
   const networks = plan.networks.filter(({ internal }) => internal);
@@ -345,8 +350,8 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
     ...inbound,
     ...mergeBlocks(family, plan.meshAddresses).map((block) => `-s ${block} -g ${permit}`),
   ]);
-  // Permit connections to ports that Docker itself publishes on this host, whose DNAT leads to a container on another
-  // bridge. Connections whose original destination is an overlay address, such as a virtual IP, are excluded.
+  // Permit connections to ports that Docker itself publishes on this host. Docker's DNAT sends them to a container on
+  // another bridge. Exclude connections whose original destination is an overlay address, such as a virtual IP.
   mangle.set(`${own}HOSTPORT`, [
     ...pools.map((block) => `-m conntrack --ctorigdst ${block} -j RETURN`),
     `-g ${permit}`,
@@ -366,8 +371,9 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
       ]),
     `-o ${mesh} -p tcp -m tcp --tcp-flags SYN,RST SYN -j TCPMSS --clamp-mss-to-pmtu`,
     `-m conntrack --ctstate RELATED,ESTABLISHED -g ${permit}`,
-    // If other software has already marked a packet to a published port, do not add the permit bit, since that software
-    // may match the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
+    // Accept a packet to a published port without adding shoal's permit bit if other software has already marked it.
+    // That software may match on the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state
+    // instead.
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -m mark ! --mark 0x0 -j ACCEPT`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -g ${permit}`,
     // Apart from the service ports permitted above, traffic from outside the overlay networks may reach only ports that
@@ -416,7 +422,10 @@ function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext
   ]);
 }
 
-/** Builds the tree of chains that dispatches to each virtual IP with ready tasks. */
+/**
+ * Builds a tree of iptables chains that selects rules by destination address. It covers every virtual IP that has ready
+ * tasks.
+ */
 function addressTree(
   { plan, own }: RuleContext,
   chains: Map<string, string[]>,
@@ -675,8 +684,8 @@ export function iptablesHooks(
 }
 
 /**
- * Returns only the chains that load-balance a single virtual IP or published port. No other chain changes when only the
- * target tasks of services change.
+ * Returns only the chains that load-balance a single virtual IP or published port. When a service's tasks change, these
+ * are the only chains that change.
  */
 export function leafChains(rules: IptablesRules, own: string): IptablesRules {
   const nat = [...rules.chains.nat].filter(
@@ -690,8 +699,8 @@ export function leafChains(rules: IptablesRules, own: string): IptablesRules {
 }
 
 /**
- * Describes where to find connection counters in the nat table: the root chains from which virtual IPs and published
- * ports are dispatched, and a test that recognizes the per-service load-balancing chains.
+ * Describes where the connection counters are in the nat table. `roots` are the chains that dispatch virtual IPs and
+ * published ports. `isLeaf` recognizes the per-service load-balancing chains.
  */
 export function countingTrees(own: string): { roots: string[]; isLeaf(chain: string): boolean } {
   return {
@@ -701,8 +710,8 @@ export function countingTrees(own: string): { roots: string[]; isLeaf(chain: str
 }
 
 /**
- * Parses `iptables-save -c -t nat` output into the number of new connections per load-balancing chain. The counters are
- * on the tree rules that jump to those chains.
+ * Returns the number of new connections per load-balancing chain, parsed from `iptables-save -c -t nat` output. The
+ * counts are read from the rules that jump to those chains.
  */
 export function connectionCounts(saved: string, own: string): Map<string, number> {
   const counts = new Map<string, number>();
@@ -731,7 +740,7 @@ export function countsByFrontend(
 }
 
 /**
- * The names of shoal's chains that already exist in the kernel, by table, for use when the rules in those chains are
+ * The names of shoal's chains that already exist in the kernel, by table. Used when the rules in those chains are
  * unknown.
  */
 export type IptablesLeftovers = Record<IptablesTable, ReadonlySet<string>>;

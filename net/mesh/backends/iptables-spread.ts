@@ -10,16 +10,16 @@ const AFFINITY_SEED_WITHIN = "0x6c6d6573";
 /** The maximum number of buckets in one `cluster` match. Source: linux/netfilter/xt_cluster.h. */
 const CLUSTER_MAX = 32;
 /**
- * The minimum number of distinct low-bit values assigned to each target task. Applies when the kernel lacks xt_cluster,
- * in which case the low bits of the client address select the task.
+ * Used if the kernel lacks xt_cluster. The low bits of the client address then select the task, and each task gets at
+ * least this many of the possible values.
  */
 const LOW_VALUES_PER_TARGET = 4;
 const LOW_BITS_MAX = 10;
 
 /**
- * Implements client affinity. Returns, for each target task, the iptables matches (one per rule) that select the client
- * addresses assigned to that task. Together they cover all addresses. The caller makes the last rule unconditional, to
- * catch packets without a conntrack entry.
+ * Implements client affinity by dividing all client addresses among the target tasks. Returns a list of iptables
+ * matches for each task. Each match becomes one rule. The caller makes the last rule unconditional, to catch packets
+ * without a conntrack entry.
  */
 function affinityMatches(family: Family, count: number, hasCluster: boolean): string[][] {
   const places = Array.from({ length: count }, (_, place) => place);

@@ -22,8 +22,8 @@ type TreeKind = {
 };
 
 /**
- * The number of hex digits of an IPv6 address's hash that go into a chain name. The full address would not fit in the
- * limit of 28 characters.
+ * The number of hex digits in the hash that stands for an IPv6 address in a chain name. The full address would exceed
+ * the 28-character limit on chain names.
  */
 const NAME_DIGITS = 12;
 
@@ -56,7 +56,10 @@ function firstPort(prefix: string): number {
   return Number.parseInt(prefix.padEnd(4, "0"), 16);
 }
 
-/** Returns the rules of chain `root` that dispatch to each entry's rules, and adds the child chains to `chains`. */
+/**
+ * Builds a tree of iptables chains that routes each packet to the rules of its matching entry. Returns the rules of the
+ * `root` chain, and adds the child chains to `chains`.
+ */
 function growTree(
   chains: Map<string, string[]>,
   root: string,
@@ -102,7 +105,10 @@ function addressEntries(
   return [...joined].map(([digits, rules]) => ({ digits, rules })).sort(byDigits);
 }
 
-/** Returns the rules of chain `root` that dispatch by address, and adds the child chains to `chains`. */
+/**
+ * Builds a tree of iptables chains that selects rules by address. Returns the rules of the chain `root`, and adds the
+ * child chains to `chains`.
+ */
 export function growAddressTree(
   chains: Map<string, string[]>,
   root: string,

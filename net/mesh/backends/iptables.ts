@@ -47,8 +47,8 @@ import type { Family, FilterPlan } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
 /**
- * After a full comparison of the rules, wait 100 times its duration before the next one. This limits full comparisons
- * to 1% of the time.
+ * After a full comparison of the iptables rules, the next one waits this many times as long as the comparison took.
+ * Full comparisons therefore use at most 1% of the time.
  */
 const FULL_CHECK_SHARE = 100;
 /** How long iptables waits for the xtables lock, in seconds. */
@@ -64,7 +64,10 @@ type Programmed = { plan: FilterPlan; markOf: MarkOf | undefined };
 
 /** Manages shoal's iptables chains and jumps. Used by the iptables and IPVS backends. */
 export type IptablesFilter = {
-  /** @throws {ClusterError} unavailable with the command's error output. */
+  /**
+   * Installs the chains and jumps for `plan`.
+   * @throws {ClusterError} with code `unavailable` if iptables fails. The message contains the command's error output.
+   */
   apply(plan: FilterPlan, markOf?: MarkOf): Promise<void>;
   /**
    * Restores chains and jumps that other software changed, and returns the number of repairs. Rewriting all chains
@@ -127,8 +130,8 @@ export function iptablesFilter(
   const changeText = (before: Programmed, after: Programmed) => {
     const parts = changedParts(before.plan, after.plan);
     const isMembershipSame = Bun.deepEquals(membershipOf(parts.before), membershipOf(parts.after));
-    // If no virtual IP or port gained its first task or lost its last, the chains that dispatch to services are
-    // unchanged. Only the per-service load-balancing chains then need comparing.
+    // The chains that dispatch to services change only when a virtual IP or port gains its first task or loses its last
+    // task. Otherwise, compare only the per-service load-balancing chains.
     return isMembershipSame
       ? iptablesChangeText(
           leafChains(render(parts.before, before.markOf), prefix),
@@ -206,9 +209,9 @@ export function iptablesFilter(
 }
 
 /**
- * Detects the kernel's iptables features by installing the chains for `sample` under temporary names. A syntax check
- * would not exercise the kernel. `name` is the backend's name for error messages.
- * @throws {ClusterError} unavailable if the kernel or host lacks a required feature.
+ * Detects the kernel's iptables features by installing the chains for `sample` under temporary names. A syntax check is
+ * not enough, because it does not involve the kernel. `name` is the backend's name for error messages.
+ * @throws {ClusterError} with code `unavailable` if the kernel or host lacks a required feature.
  */
 export async function probeIptables(
   run: RunCommand,
@@ -225,7 +228,7 @@ export async function probeIptables(
     const lines: string[] = [];
     for (const [table, chains] of Object.entries(rules.chains)) {
       const names = [...chains.keys()].map((chain) => chain.replace(prefix, PROBE_PREFIX));
-      // Declare the chains first, so that deleting them succeeds even if the attempt did not create them.
+      // Declare the chains first, so that deleting them succeeds even if the probe failed to create them.
       lines.push(`*${table}`, ...names.map((chain) => `:${chain} - [0:0]`));
       lines.push(...names.map((chain) => `-X ${chain}`), "COMMIT");
     }

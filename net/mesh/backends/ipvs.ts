@@ -48,7 +48,10 @@ import type { Family, FilterPlan, MeshSysctl } from "../plan/plan.ts";
 import { changedParts, membershipOf } from "../plan/change.ts";
 
 const TIMEOUTS: IpvsTimeouts = { tcpS: 432_000, finS: 120, udpS: 300 };
-/** The number of IPVS services whose targets one drift check compares with the kernel, which takes about 10 ms. */
+/**
+ * The maximum number of IPVS services whose targets are compared with the kernel in one drift check. Comparing this
+ * many takes about 10 ms.
+ */
 const CHECK_TARGETS_MAX = 256;
 /**
  * The first Linux version (5.9) on which IPVS can load-balance a reused source port again without delaying the
@@ -100,8 +103,8 @@ function ipvsFamily(
     applied = { plan, markOf, services };
   };
   /**
-   * Applies only the difference between the last applied state (`known`) and `plan`. The iptables chains are updated
-   * only if they are affected.
+   * Applies only the difference between the last applied state (`known`) and the desired state (`plan`). The iptables
+   * chains are updated only if they are affected.
    */
   const programChange = async (known: Programmed, plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
@@ -113,8 +116,8 @@ function ipvsFamily(
     ipvs().execute(commands);
     const chainsOf = (part: FilterPlan) => ({
       ...membershipOf(part),
-      // A change of a published port's target tasks also affects the chains, because iptables load-balances connections
-      // to 127.0.0.1.
+      // The iptables chains also depend on each published port's target tasks, because iptables, not IPVS,
+      // load-balances connections to 127.0.0.1.
       ports: part.ports,
     });
     if (!Bun.deepEquals(chainsOf(parts.before), chainsOf(parts.after))) {

@@ -1,9 +1,9 @@
 /**
  * Computes the transaction that turns one nftables table into another. Does no I/O.
  *
- * A change is a list of element changes, plus commands before and after them that add or delete chains. Most changes
- * only touch elements and can be sent over netlink (`../kernel/nft-netlink.ts`). Any change can be rendered as input
- * for `nft` (`nftChangesText`).
+ * A transaction changes set and map elements, and may also add or delete chains before and after that. Most
+ * transactions change only elements and can be sent over netlink (`../kernel/nft-netlink.ts`). Any transaction can be
+ * rendered as input for `nft` (`nftChangesText`).
  */
 import { type NftElementChange, nftElementText } from "../kernel/nft-elements.ts";
 import type { FilterPlan } from "../plan/plan.ts";

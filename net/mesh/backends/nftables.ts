@@ -162,7 +162,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
           noteSame(ipv4);
           return;
         } catch {
-          // Apply the families separately to find out which failed.
+          // Fall through and apply IPv4 and IPv6 separately, to find out which one failed.
         }
       }
       await applyOne(ipv4, [old, change]);
@@ -218,14 +218,17 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
 function createExecutor(run: RunCommand, netlink: Nft) {
   /** The netlink error of the last element change that had to fall back to `nft`. */
   let netlinkProblem: string | undefined;
-  /** Returns the element changes, or undefined if any change needs more than elements. */
+  /**
+   * Returns the nftables set element changes. Returns undefined if any change also needs `nft` commands, such as
+   * creating a chain.
+   */
   const elementsOf = (changes: readonly NftChange[]) =>
     changes.every(({ before, after }) => before.length + after.length === 0)
       ? changes.flatMap(({ elements }) => elements)
       : undefined;
   /**
    * Sends the changes to the kernel in one transaction.
-   * @throws {ClusterError} unavailable on failure. The changes may or may not have been applied.
+   * @throws {ClusterError} with code `unavailable` on failure. The changes may or may not have been applied.
    */
   const execute = async (changes: readonly NftChange[]) => {
     const elements = elementsOf(changes);
@@ -255,8 +258,8 @@ function createExecutor(run: RunCommand, netlink: Nft) {
 
 /** Read-only queries of the kernel's tables. */
 function createReaders(run: RunCommand) {
-  // Tests for the table with a dry run of `create table`, which fails if it exists. Listing any part of the table would
-  // make nft read all of it.
+  // Checks whether the table exists by dry-running `create table`, which fails for an existing table. Listing would be
+  // slow, because nft reads the whole table to list any part of it.
   const isThere = async (name: string) => {
     const result = await run(["nft", "-c", "-f", "-"], `create table ${name}\n`);
     return result.code !== 0 && /File exists/.test(result.stderr);
@@ -318,8 +321,8 @@ function limitations(features: NftFeatures, netlinkProblem: string | undefined):
 }
 
 /**
- * Detects the optional nftables features with a dry run (`nft -c`) of the table for `sample`.
- * @throws {ClusterError} unavailable if nft is missing or too old, or the kernel rejects the table.
+ * Detects optional nftables features by dry-running (`nft -c`) a table rendered from `sample`.
+ * @throws {ClusterError} with code `unavailable` if nft is missing or too old, or if the kernel rejects the table.
  */
 async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFeatures> {
   const version = await run(["nft", "--version"]);

@@ -33,7 +33,7 @@ export type HostFeatures = { hasBrNetfilter: boolean; hasIpv6?: boolean };
 
 /**
  * Checks for the required commands and VXLAN support, and detects optional features.
- * @throws {ClusterError} unavailable if a requirement is missing.
+ * @throws {ClusterError} with code `unavailable` if a requirement is missing.
  */
 export async function probeHost(run: RunCommand): Promise<HostFeatures> {
   const missing: string[] = [];
@@ -76,9 +76,9 @@ export function makeBackend(
 }
 
 /**
- * Returns the requested backend, or for `auto` the first backend that the kernel supports. The returned backend's
- * `notes()` explain why any preferred backends were skipped.
- * @throws {ClusterError} unavailable with each backend's error.
+ * Returns the requested backend. For `auto`, returns the first backend that the kernel supports; its `notes()` explain
+ * why any preferred backends were skipped.
+ * @throws {ClusterError} with code `unavailable` if no backend works. The message lists each backend's error.
  */
 export async function chooseBackend(
   wanted: BackendName | "auto",

@@ -8,8 +8,9 @@ import { chooseBackend, type HostFeatures, makeBackend } from "./probe.ts";
 export type RunningBackend = {
   current(): MeshBackend;
   /**
-   * Switches to another backend. Returns false if it is already active.
-   * @throws {ClusterError} unavailable if the kernel does not support it. The active backend is then unchanged.
+   * Switches to another backend. Returns false if that backend is already active.
+   * @throws {ClusterError} with code `unavailable` if the kernel does not support it. The active backend is then
+   * unchanged.
    */
   switchTo(name: "auto" | BackendName): Promise<boolean>;
   /** Removes the objects of inactive backends. Call this after the active backend's rules are in place. */
@@ -19,8 +20,8 @@ export type RunningBackend = {
 };
 
 /**
- * Selects and probes the initial backend.
- * @throws {ClusterError} unavailable if the kernel does not support it.
+ * Selects the initial packet filtering backend, and tests that it works.
+ * @throws {ClusterError} with code `unavailable` if the kernel does not support the backend.
  */
 export async function startBackend(
   name: "auto" | BackendName,

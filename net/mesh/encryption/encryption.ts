@@ -48,13 +48,13 @@ import type { MeshTable } from "../../endpoints/table.ts";
 
 const GENERATION_BYTES = 16;
 /**
- * How long to keep sending with the old IPsec key after the managers confirm this node's new key generation, so that
- * peers have time to install the matching inbound keys.
+ * How long this node keeps sending with its old IPsec key after the managers confirm a new one. The delay gives peers
+ * time to install the matching inbound keys.
  */
 const HOLD_MS = 2_000;
 /**
- * The minimum and maximum backoff between two new key generations (random inputs to this node's IPsec keys). They are
- * rate-limited because each is sent to every node.
+ * The minimum and maximum delay before this node picks a new key generation (a random input to its IPsec keys). The
+ * rate is limited because each generation is sent to every node.
  */
 const GENERATION_PERIOD_MS = 5_000;
 const GENERATION_PERIOD_MS_MAX = 300_000;
@@ -72,9 +72,10 @@ export type Encryption = {
    */
   probeAgain(): Promise<void>;
   /**
-   * Creates the device and IPsec objects that `plan` needs. Call this before applying routes and filter rules. With
-   * `isCheck`, the kernel is compared even if `plan` is unchanged, and `counts` reports the repaired objects. An error
-   * is not thrown here but by the following `end()`.
+   * Creates the device and IPsec objects that `plan` needs. Call this before applying routes and filter rules.
+   *
+   * If `isCheck` is true, the kernel is checked for drift even if `plan` is unchanged, and `counts` reports the
+   * repaired objects. Errors are deferred: the next call of `end()` throws them.
    */
   begin(
     plan: EncryptionPlan | undefined,
@@ -83,7 +84,7 @@ export type Encryption = {
   ): Promise<{ counts: DriftCounts; isLinkNew: boolean }>;
   /**
    * Removes the device and IPsec objects that `plan` no longer needs. Call this after applying routes and filter rules.
-   * @throws {ClusterError} unavailable if a command failed here or in `begin()`.
+   * @throws {ClusterError} with code `unavailable` if a command failed here or in `begin()`.
    */
   end(plan: EncryptionPlan | undefined): Promise<void>;
   /**
@@ -99,8 +100,8 @@ export type Encryption = {
 };
 
 /**
- * Tests the kernel's IPsec support and creates the manager of encrypted networks. The key generations and key IDs that
- * this node last reported are restored from the saved endpoint table.
+ * Tests the kernel's IPsec support and creates the component that manages encrypted networks. The key state that this
+ * node last reported (key generations and key IDs) is restored from the saved endpoint table.
  */
 export async function startEncryption(
   run: RunCommand,
@@ -117,8 +118,8 @@ export async function startEncryption(
   let memory: SenderState = { made: new Set() };
   let drawnAtMs = Number.NEGATIVE_INFINITY;
   /**
-   * The number of key generations created since all outbound IPsec SAs were last in place. It determines the backoff
-   * before the next.
+   * The number of times that new keys were generated since all outbound IPsec SAs were last in place. It sets the
+   * backoff before keys are generated again.
    */
   let drawCount = 0;
   let heldUntilMs = Number.NEGATIVE_INFINITY;
@@ -152,8 +153,8 @@ export async function startEncryption(
     const { generations } = plan;
     const isNew = drawn !== undefined && !generations.includes(drawn);
     announced = {
-      // Keep reporting the previous key generation too, because peers need it to decrypt traffic from this node's
-      // existing security associations.
+      // Keep reporting the previous key generation too. This node's existing security associations still use it, so
+      // peers need it to decrypt their traffic.
       generations: isNew ? [...generations.slice(-1), drawn] : generations,
       keyIds: plan.keyed?.keyIds ?? announced.keyIds,
     };
@@ -315,8 +316,8 @@ async function probeSupport(run: RunCommand, backendName: () => BackendName) {
   const probe = async () => {
     probedAtMs = performance.now();
     lack = await probeEncryption(run, backendName());
-    // Confirm a failure with a second attempt, because reporting it makes the scheduler move tasks on encrypted
-    // networks off this node.
+    // Probe a second time before reporting a failure. A reported failure makes the scheduler move all tasks that use
+    // encrypted networks off this node.
     if (lack !== undefined) lack = await probeEncryption(run, backendName());
   };
   await probe();
@@ -337,8 +338,8 @@ const PROBE_STATE = `${PROBE_ADDRESSES} proto esp spi 0x1001`;
 const PROBE_POLICY = "src 192.0.2.1/32 dst 192.0.2.2/32 proto udp dport 1 dir out";
 
 /**
- * Creates and removes one of each object that encrypted networks need. Returns the problem and its remedy, or undefined
- * if encryption is supported.
+ * Tests whether the kernel supports encrypted networks, by creating and removing each kind of object that they need.
+ * Returns the problem and its remedy, or undefined if the test passes.
  */
 async function probeEncryption(run: RunCommand, backend: BackendName): Promise<string | undefined> {
   const key = `0x${randomBytes(36).toString("hex")}`;

@@ -65,8 +65,8 @@ function blocksOf(text: string): string[] {
 }
 
 /**
- * Parses shoal's policies from `ip xfrm policy list`. A policy that other software has modified gets a value that never
- * equals a desired policy, so the comparison replaces it.
+ * Parses shoal's IPsec policies from `ip xfrm policy list`. If other software has modified a policy, it is given a
+ * value that matches no desired policy, so that it gets replaced.
  */
 export function parsePolicies(text: string): Map<string, string> {
   const policies = new Map<string, string>();
@@ -89,8 +89,8 @@ export function parsePolicies(text: string): Map<string, string> {
     const isAsMade =
       line.startsWith(`src ${from} dst ${to} `) && block.includes("action block") === !template;
     const key = policyKey(policy);
-    // If a second policy has the same direction and addresses but another port, give it a key that no desired policy
-    // has, so that the comparison removes it.
+    // A second policy may have the same direction and addresses but a different port. Give it a key that matches no
+    // desired policy, so that it is removed as an extra entry.
     const name = policies.has(key) ? `${key} ${port}` : key;
     const removable = `src ${from} dst ${to} proto udp dport ${port} dir ${direction} priority ${priority}`;
     policies.set(name, isAsMade ? line : removable);
@@ -130,8 +130,8 @@ export type SenderState = {
    */
   drawn?: string;
   /**
-   * The peer ID and key ID of each outbound security association that was already created with the newest key
-   * generation (`drawn`).
+   * The outbound security associations that were already created with the newest key generation (`drawn`). Each is
+   * identified by peer ID and key ID.
    */
   made: Set<string>;
 };
@@ -143,23 +143,23 @@ export type OutboundChoice = {
    */
   add: { name: string; association: Association }[];
   /**
-   * True if the node must pick a new key generation, because a missing security association may have existed before and
-   * recreating it would reuse nonces.
+   * True if the node must pick a new key generation (a random input to its keys). This happens when a missing security
+   * association may have existed before, because recreating it with the same key would reuse nonces.
    */
   isGenerationWanted: boolean;
   /** The number of security associations that this process created and that have since disappeared from the kernel. */
   lostCount: number;
   /**
-   * True if some security associations were postponed to give the peers time to receive this node's newest key
-   * generation.
+   * True if creating some IPsec security associations was postponed. The delay gives peers time to receive this node's
+   * newest keys.
    */
   isHeld: boolean;
 };
 
 /**
- * Decides which outbound IPsec security associations (SAs) to create. `isHolding` is true shortly after the managers
- * confirm a new key generation. Peers may not have it yet, so a peer is skipped for now if an older SA to it still
- * exists.
+ * Decides which outbound IPsec security associations (SAs) to create.
+ * @param isHolding true for a short time after the managers confirm this node's new key generation, while peers may not
+ * have received it yet. During that time, no new SA is created for a peer that still has an older one.
  */
 export function chooseOutbound(
   keyed: NonNullable<EncryptionPlan["keyed"]>,
@@ -185,7 +185,7 @@ export function chooseOutbound(
       continue;
     }
     if (isDrawn) choice.lostCount += 1;
-    // Do not request another key generation while the newest one has not yet come back from the managers.
+    // Wait until the managers have confirmed this node's newest key generation before requesting another one.
     const isUnderWay =
       memory.drawn !== undefined && !byGeneration.some((one) => one.generation === memory.drawn);
     if (!isUnderWay) choice.isGenerationWanted = true;
@@ -194,8 +194,8 @@ export function chooseOutbound(
 }
 
 /**
- * The commands that configure encrypted networks. They add IPsec policies, then the VXLAN device, then security
- * associations, all before routes and filter rules are applied.
+ * The commands that configure encrypted networks. They add, in order, the IPsec policies, the VXLAN device and the
+ * security associations. They run before routes and filter rules are applied.
  */
 export type EncryptionSteps = DeviceSteps & { isLinkNew: boolean };
 

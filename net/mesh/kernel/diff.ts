@@ -34,8 +34,8 @@ import { differenceOf } from "../plan/lists.ts";
 import { routeLine, ruleLine } from "./render.ts";
 
 /**
- * All overlay networking state in the kernel except the filter rules. Each map goes from an object's identity to the
- * `ip` or `bridge` arguments that create the object.
+ * All overlay networking state in the kernel except the filter rules. In each map, the key identifies a kernel object,
+ * and the value holds the `ip` or `bridge` arguments that create it.
  */
 export type RoutingState = DeviceState & {
   routes: Map<string, string>;

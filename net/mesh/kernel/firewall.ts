@@ -57,8 +57,8 @@ function inputRules(dataPathPort: number, backendRules: readonly string[]): stri
 }
 
 /**
- * The accept rules of versions up to 0.2.0, which served DNS on port 53. They are removed because they would now expose
- * a user's own DNS server on the host to every task.
+ * The firewall rules that accepted DNS queries on port 53 in shoal 0.2.0 and earlier. They must be removed, because
+ * they would now expose a user's own DNS server on the host to every task.
  */
 const OLD_DNS_RULES = ["tcp", "udp"].map(
   (protocol) => `-i ${BRIDGE_PATTERN} -p ${protocol} -m ${protocol} --dport 53 -j ACCEPT`,
@@ -82,10 +82,11 @@ export function natTunnelRule(dataPathPort: number): string {
 const ACCEPT_TUNNELS = `-i ${MESH_DEVICE_PREFIX}+ -j ACCEPT`;
 
 /**
- * Returns the commands that repair the raw table's PREROUTING chain, given its `iptables -S` output. In that chain,
- * Docker 28 and later drop packets that reach a container from any device except its bridge, including shoal's VXLAN
- * devices. Docker appends its rules, so one accept rule before the first drop rule is enough. Earlier rules, such as
- * the jump of the iptables backend, stay ahead of the accept rule.
+ * Returns the commands that repair the raw table's PREROUTING chain, given its `iptables -S` output.
+ *
+ * Docker 28 and later add rules there that drop packets to a container unless they come from its bridge. That also
+ * drops packets from shoal's VXLAN devices. Docker appends its rules, so one accept rule before the first drop rule is
+ * enough. Earlier rules, such as the iptables backend's jump rule, stay ahead of the accept rule.
  */
 export function planRaw(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
@@ -97,12 +98,12 @@ export function planRaw(output: string): string[][] {
     firstDrop === -1
       ? ["-A", "PREROUTING", ...words]
       : ["-I", "PREROUTING", String(firstDrop + 1), ...words];
-  // Delete the old rule before adding the new one. Otherwise iptables would delete the new rule, which is identical and
-  // comes first.
+  // Delete the old rule before adding the new one. The two are identical and iptables deletes the first match, which
+  // would be the new rule.
   return place === -1 ? [add] : [["-D", "PREROUTING", ...words], add];
 }
 
-/** Returns the commands that remove the accept added by `planRaw`. */
+/** Returns the commands that remove the ACCEPT rule that `planRaw` adds. */
 export function planRawRemoval(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
   return rules
@@ -160,8 +161,8 @@ function userChainCommands(chains: Chains): string[][] {
   const old = rules.filter((rule) => USER_RULES.includes(rule));
   const last = rules.slice(Math.max(0, end - USER_RULES.length), end);
   if (old.length !== USER_RULES.length || !Bun.deepEquals(last, USER_RULES)) {
-    // Add the new rules at the end (rule numbers start at 1), then delete the old copies. Of two identical rules,
-    // iptables deletes the first, which is the old copy.
+    // Append the new rules first (rule numbers start at 1), then delete the old copies. If two rules are identical,
+    // iptables deletes the first one, which is the old copy.
     for (const [place, rule] of USER_RULES.entries()) {
       run(
         end === rules.length
@@ -192,7 +193,10 @@ function inputCommands(
   chains: Chains,
   policies: ReadonlyMap<string, string>,
   ours: readonly string[],
-  /** Rules that are obsolete or needed only at times. They are deleted from INPUT unless they are also in `ours`. */
+  /**
+   * Rules that are obsolete, or that only some configurations need. They are deleted from INPUT unless they are also in
+   * `ours`.
+   */
   passing: readonly string[] = [],
 ): string[][] {
   const found = chains.get("INPUT") ?? [];
@@ -212,8 +216,8 @@ function inputRules6(backendRules: readonly string[]): string[] {
 }
 
 /**
- * Like `planFirewall`, for the output of `ip6tables -w -S`. Forwarding rules are added only if FORWARD filters or
- * DOCKER-USER exists.
+ * Like `planFirewall`, but for the output of `ip6tables -w -S`. Forwarding rules are added only if the FORWARD chain
+ * can drop packets or the DOCKER-USER chain exists.
  */
 export function planFirewall6(output: string, backendRules: readonly string[] = []): string[][] {
   const { chains, policies } = parseChains(output);
@@ -225,7 +229,10 @@ export function planFirewall6(output: string, backendRules: readonly string[] = 
   ];
 }
 
-/** Returns the commands that remove shoal's rules. Docker's chain and jump remain. */
+/**
+ * Returns the commands that remove shoal's firewall rules. Docker's DOCKER-USER chain and the jump to it are left in
+ * place.
+ */
 export function planFirewallRemoval(output: string, dataPathPort: number): string[][] {
   return removalCommands(output, [
     ...inputRules(dataPathPort, [IPVS_INPUT_RULE]),
@@ -255,7 +262,10 @@ function removalCommands(output: string, ownInputRules: readonly string[]): stri
   ];
 }
 
-/** Removes duplicate jumps to DOCKER-USER, which appear if Docker adds its jump while shoal is moving it. */
+/**
+ * Removes duplicate jumps to DOCKER-USER. A duplicate appears if Docker adds the jump at the same time as shoal moves
+ * it.
+ */
 function surplusJumps(chains: Chains): string[][] {
   const jumps = (chains.get("FORWARD") ?? []).filter((rule) => rule === `-j ${USER_CHAIN}`);
   return jumps.slice(1).map(() => ["-D", "FORWARD", "-j", USER_CHAIN]);

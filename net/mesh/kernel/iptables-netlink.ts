@@ -27,8 +27,8 @@ const IMMEDIATE_DATA = 2;
 const DATA_VERDICT = 2;
 const VERDICT_CHAIN = 2;
 /**
- * A safety limit on the number of chains visited. Shoal never creates this many, so a traversal that exceeds it has
- * strayed into other chains.
+ * A safety limit on the number of chains visited. Shoal never creates this many chains, so exceeding the limit means
+ * that the traversal has reached other software's chains.
  */
 const CHAINS_MAX = 65_536;
 /** Yield to the event loop after this many chains, which take about 5 ms. */

@@ -28,7 +28,8 @@ import {
 import type { Family } from "../plan/plan.ts";
 
 /**
- * The persistence granularity that treats each client address separately: a netmask for IPv4, a prefix length for IPv6.
+ * The IPVS persistence mask that matches a single client address. It is a netmask for IPv4 and a prefix length for
+ * IPv6.
  */
 const CLIENT_MASK: Record<Family, number> = { ipv4: 0xffff_ffff, ipv6: 128 };
 const GENL_ID_CTRL = 16;
@@ -80,7 +81,11 @@ export type Ipvs = {
   /** Lists shoal's IPVS services of one address family, without their targets. */
   services(family: Family): IpvsFound[];
   targets(family: Family, mark: number): Map<string, number>;
-  /** @throws {ClusterError} unavailable for the first rejected command. Later commands may still have been applied. */
+  /**
+   * Runs the IPVS commands.
+   * @throws {ClusterError} with code `unavailable` for the first command that the kernel rejects. Later commands may
+   * still have been applied.
+   */
   execute(commands: readonly IpvsCommand[]): void;
   timeouts(): IpvsTimeouts;
   setTimeouts(timeouts: IpvsTimeouts): void;
@@ -156,7 +161,7 @@ function genericBody(command: number, attributes: Buffer): Buffer {
 
 /**
  * Opens IPVS in the current network namespace, or in `namespacePath` for tests.
- * @throws {ClusterError} unavailable if the kernel has no IPVS.
+ * @throws {ClusterError} with code `unavailable` if the kernel has no IPVS.
  */
 export function openIpvs(namespacePath?: string): Ipvs {
   const socket = openNetlink(NETLINK_GENERIC, namespacePath);

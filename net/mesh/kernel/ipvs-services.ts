@@ -55,8 +55,8 @@ export const BY_CLIENT: Record<IpvsAffinity, IpvsScheduling> = {
 export type VirtualIp = FilterPlan["virtualIps"][number];
 
 /**
- * Returns a function that gives the IPVS firewall mark of a virtual IP. An IPv6 virtual IP gets the mark of the same
- * service's IPv4 virtual IP on the same network, which is looked up in `ipv4` and always exists.
+ * Returns a function that gives the IPVS firewall mark of a virtual IP. An IPv6 virtual IP shares the mark of its IPv4
+ * counterpart, which has the same service and network. That counterpart always exists in `ipv4`.
  */
 export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | undefined {
   let marks: Map<string, number> | undefined;

@@ -122,11 +122,11 @@ export function errorNumber(answer: NetlinkResponse): number {
 }
 
 export type NetlinkSocket = {
-  /** @throws {ClusterError} unavailable if the send fails. */
+  /** @throws {ClusterError} with code `unavailable` if sending fails. */
   send(bytes: Buffer): void;
   /**
    * Blocks until the next datagram arrives.
-   * @throws {ClusterError} unavailable after 5 s.
+   * @throws {ClusterError} with code `unavailable` if nothing arrives within 5 s.
    */
   receive(): NetlinkResponse[];
   close(): void;
@@ -148,7 +148,7 @@ let libc: ReturnType<typeof loadLibc> | undefined;
 
 /**
  * Opens a netlink socket in the current network namespace, or in `namespacePath`.
- * @throws {ClusterError} unavailable if the socket cannot be opened.
+ * @throws {ClusterError} with code `unavailable` if the socket cannot be opened.
  */
 export function openNetlink(protocol: number, namespacePath?: string): NetlinkSocket {
   const c = (libc ??= loadLibc());
@@ -187,9 +187,9 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
 }
 
 /**
- * Calls `make` inside another network namespace and switches the thread back. A socket created by `make` stays in that
- * namespace.
- * @throws {ClusterError} unavailable if the namespace cannot be entered.
+ * Calls `make` inside another network namespace, then switches the thread back. A socket created by `make` stays in
+ * that namespace.
+ * @throws {ClusterError} with code `unavailable` if the namespace cannot be entered.
  */
 export function inNamespace(path: string, make: () => number): number {
   const { setns } = (libc ??= loadLibc());

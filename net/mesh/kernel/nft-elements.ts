@@ -11,8 +11,8 @@ import { PROTOCOL_NUMBERS } from "../plan/names.ts";
 import type { Family } from "../plan/plan.ts";
 
 /**
- * The type of a field in an nftables set element. `turn` is the index of the target task that a load-balancing rule
- * picks.
+ * The type of a field in an nftables set element. A field of type `turn` holds the index of the task that a
+ * load-balancing rule has picked.
  */
 export type NftField =
   | "address"

@@ -67,7 +67,7 @@ const BATCH_MESSAGES_MAX = 128;
 export type Nft = {
   /**
    * Applies the changes atomically. Returns false, without applying any, if the batch is too large.
-   * @throws {ClusterError} unavailable if the kernel rejects the batch or netlink fails.
+   * @throws {ClusterError} with code `unavailable` if the kernel rejects the batch or netlink fails.
    */
   change(changes: readonly NftElementChange[]): boolean;
   /** Returns the ruleset generation, which increases whenever any table changes, or undefined if it cannot be read. */

@@ -270,8 +270,8 @@ function lineOfRule(entry: RuleJson & { priority: number }): string {
 }
 
 /**
- * The fwmark masks that identify shoal's policy routing rules. Only version 0.1.0 used MARK_NODE_MASK alone; it is
- * listed so that those rules are replaced after an upgrade.
+ * The fwmark masks that identify shoal's policy routing rules. MARK_NODE_MASK was used only by version 0.1.0. It is
+ * listed so that an upgrade replaces that version's rules.
  */
 const RULE_MASKS: readonly number[] = [MARK_RETURN, RETURN_MASK, MARK_NODE_MASK];
 

@@ -48,8 +48,8 @@ export type NftSet = {
   /** The set's type and flags in `nft` syntax. */
   declaration: string;
   /**
-   * The field types of the set's elements. Undefined for interval sets, which are never updated element by element but
-   * only by replacing the whole table.
+   * The field types of the set's elements. Undefined for interval sets, because their elements are never updated
+   * individually. They change only when the whole table is replaced.
    */
   shape: NftShape | undefined;
   /** The elements, by key. The value is undefined for sets and defined for maps. */
@@ -265,15 +265,17 @@ function portKey(port: FilterPlan["ports"][number]): string {
 }
 
 /**
- * The number of load-balancing chains that are created together. There is one chain per number of target tasks (1 to 8,
- * 9 to 16, and so on), and the first block always exists, so scaling a service rarely adds a chain. That matters
- * because adding a chain is slow, and nft 1.0.6 can add a published-port chain only by replacing the whole table.
+ * Load-balancing chains are created in blocks of this size. There is one chain for each number of target tasks, so the
+ * blocks cover 1 to 8 tasks, 9 to 16 tasks, and so on. The first block always exists.
+ *
+ * Scaling a service therefore rarely adds a chain. Adding a chain is slow, and nft 1.0.6 must replace the whole table
+ * to add a chain for a published port.
  */
 const COUNTS_BLOCK = 8;
 
 /**
- * Returns the block of consecutive target counts that contains `count`, for example 9 to 16 for 11. The load-balancing
- * chains of one block are created together.
+ * Load-balancing chains exist per number of targets, and are created in blocks. Returns the target counts in the block
+ * that contains `count`. For example, 11 gives 9 to 16.
  */
 function countsInBlock(count: number): number[] {
   const first = count - ((count - 1) % COUNTS_BLOCK);
@@ -404,21 +406,22 @@ function inboundChains(plan: FilterPlan): string[] {
       isIpv4 && `udp dport ${ports} fib daddr type local notrack`,
       // Return early for traffic that is not from an overlay, so that the host's own packets cost one lookup.
       "iifname != @ifs accept",
-      // route_localnet is enabled on shoal's devices, so block access to the host's loopback addresses through them.
+      // Block access to the host's loopback addresses through shoal's devices. This is needed because route_localnet is
+      // enabled on them.
       `${ip} daddr ${words.loopback} drop`,
       // Anti-spoofing: a container may only use source addresses from its own network.
       `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${words.nft.unsourced} drop`,
-      // Use a separate conntrack zone for each node that forwards external clients, in the original direction only.
-      // Otherwise a client that reaches one task through two nodes from the same source port would create two identical
-      // conntrack entries.
+      // Give each node that forwards external clients its own conntrack zone. The zone applies only to the original
+      // direction. Without zones, a client could reach one task through two nodes from the same source port, and the
+      // two conntrack entries would collide.
       `iifname ${mesh} ${ip} saddr != @pools ct original zone set ether saddr map @mac2zone`,
     ]),
-    // This priority runs after the mangle rules of other software, which may overwrite the packet mark. WireGuard, for
-    // example, copies the whole connection mark to every UDP packet.
+    // Use a priority that runs after the mangle rules of other software, because those rules may overwrite the packet
+    // mark. For example, WireGuard copies the whole connection mark to every UDP packet.
     ...chain("mark_pre", "type filter hook prerouting priority mangle + 5;", [
-      // Store the index of the node that an external client connected to in the connection mark, and mark replies so
-      // that they are routed back through that node. Replies are marked only if the original destination is a task
-      // address; on other connections, the same mark bits may belong to other software.
+      // Route replies back through the node that the external client connected to. The first rule saves that node's
+      // index in the connection mark, and the second marks the replies. Only connections to a task address have their
+      // replies marked, because other software may use the same mark bits on other connections.
       `iifname ${mesh} ct direction original ${ip} saddr != @pools ct mark set ether saddr map @mac2node`,
       `iifname @bridges ct direction reply ct original ${ip} daddr @pools ct mark & ${node} != 0 meta mark set ct mark & ${node} | ${returning}`,
       // Block containers on internal networks from the host's addresses. This must happen before DNAT, while
@@ -442,16 +445,17 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
     (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
   );
   /**
-   * Enables a counting rule if the kernel supports counters. Such a rule has no verdict and only increments the counter
-   * of the matching set element. NAT chains see only the first packet of a connection, so it counts connections.
+   * Returns the given counter rule if the kernel supports counters, and false otherwise. A counter rule only increments
+   * the counter of the matching set element. It counts connections, because NAT chains see only the first packet of
+   * each connection.
    */
   const count = (rule: string) => features.hasCounters && rule;
   return [
     // Run before Docker's DNAT rules, which have priority dstnat.
     ...chain("nat_pre", "type nat hook prerouting priority dstnat - 5;", [
       count(`iifname @bridges ${ip} daddr @${ADDRESS_COUNTERS}`),
-      // This applies DNAT even if the virtual IP belongs to a network other than the sender's. The forward chain drops
-      // those packets later.
+      // This rule applies DNAT even if the sender is not on the virtual IP's network. The forward chain drops such
+      // packets later.
       `iifname @bridges ${ip} daddr vmap @vips`,
       `iifname ${mesh} return`,
       // Redirect DNS before handling published ports, so that a service that publishes port 53 does not receive queries
@@ -522,13 +526,13 @@ function filterChains(plan: FilterPlan): string[] {
       secret.length > 0 && `iifname { ${secretBridges} } oifname ${quote(MESH_DEVICE)} drop`,
       ...refuse,
       "ct state established,related goto permit",
-      // If other software has already marked a packet to a published port, do not add the permit bit, since that
-      // software may match the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
+      // Do not add the permit bit to a published-port packet that other software has already marked. That software may
+      // match on the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
       `${published} meta mark != 0 accept`,
       `${published} goto permit`,
-      // Apart from the service ports permitted above, traffic from outside the overlay networks may reach only ports
-      // that Docker itself publishes (host mode). The sending node must enforce this: once Docker has masqueraded a
-      // standalone container's packet, other nodes cannot tell it from the host's own traffic.
+      // Traffic from outside the overlay networks may reach only the service ports permitted above, and host-mode ports
+      // that Docker itself publishes. The sending node must enforce this. Once Docker has masqueraded a standalone
+      // container's packet, other nodes cannot tell it from the host's own traffic.
       "iifname != @ifs ct status dnat accept",
       "iifname != @ifs drop",
       // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
@@ -538,21 +542,22 @@ function filterChains(plan: FilterPlan): string[] {
       `oifname @bridges oifname . ${ip} saddr . ${ip} daddr @same goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} daddr . meta l4proto . th dport @pubtasks goto permit`,
       `iifname ${mesh} oifname @bridges ${ip} saddr @meships goto permit`,
-      // Drop all remaining traffic from internal networks. Docker does that too, but not with `--iptables=false` and
-      // usually not for IPv6.
+      // Drop all remaining traffic from internal networks. Docker's own rules cannot be relied on here: they are
+      // missing with `--iptables=false`, and usually for IPv6.
       internalBridges !== "" && `iifname { ${internalBridges} } drop`,
-      // Permit connections to ports that Docker itself publishes on this host, whose DNAT leads to a container on
-      // another bridge. Connections whose original destination is an overlay address, such as a virtual IP, are
-      // excluded.
+      // Permit connections to ports that Docker itself publishes on this host. Docker's DNAT sends them to a container
+      // on another bridge. The rule excludes connections that were originally sent to an overlay address, such as a
+      // virtual IP.
       `iifname @bridges oifname != ${mesh} ct status dnat ct original ${ip} daddr != @pools goto permit`,
       // Drop traffic between networks. Outbound traffic is left to Docker's rules.
       "iifname @bridges oifname @ifs drop",
       `iifname ${mesh} drop`,
     ]),
-    // Reject the host's own connections to virtual IPs that have no ready task. Virtual IPs are routed to the VXLAN
-    // device, so packets that leave through other devices skip the lookup.
+    // Reject the host's own connections to virtual IPs that have no ready task. Only packets that leave through the
+    // VXLAN device need this check, because all virtual IPs are routed to that device.
     ...chain("refuse_out", "type filter hook output priority filter - 5;", [
-      // Drop ICMP redirects, which the host-wide sysctl may enable. They would make clients bypass the load balancer.
+      // Drop outgoing ICMP redirects, because they would make clients bypass the load balancer. The kernel sends them
+      // if the host-wide sysctl enables them.
       isIpv4 && "oifname @ifs icmp type redirect drop",
       `oifname != ${mesh} accept`,
       ...refuse,
@@ -565,8 +570,8 @@ function filterChains(plan: FilterPlan): string[] {
       // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
       secretSubnets.length > 0 &&
         `${ip} daddr { ${secretSubnets.join(", ")} } oifname != { ${secretWays.join(", ")} } drop`,
-      // Clear the mark that routes replies back to the node that the client connected to. The outer VXLAN packet would
-      // inherit the mark and be routed into the tunnel again.
+      // Clear the packet mark that routes replies back through the client's entry node. Otherwise the outer VXLAN
+      // packet would inherit the mark and be routed into the tunnel again.
       `meta mark & ${returning} != 0 ${unmark(RETURN_MASK)}`,
       `meta mark & ${hex(MARK_PERMIT)} != 0 ${unmark(MARK_PERMIT)}`,
     ]),

@@ -1,7 +1,7 @@
 /**
- * Reduces the old and new desired filter states (plans) to the entries that differ, so that changing one task does not
- * render the rules of all services. Most rules depend on a single entry, so comparing the reduced plans yields the same
- * commands as comparing the full plans.
+ * Reduces the old and new desired firewall states to the entries that differ. This avoids rendering every service's
+ * rules when one task changes. Most rules depend on a single entry, so comparing the reduced states yields the same
+ * commands as comparing the full states.
  */
 import type { FilterPlan } from "./plan.ts";
 import { differenceOf } from "./lists.ts";
@@ -10,8 +10,8 @@ type ListName = "localAddresses" | "selfLoops" | "publishedTasks" | "virtualIps"
 type Entry<Name extends ListName> = FilterPlan[Name][number];
 
 /**
- * Returns copies of the old and new desired state without the task and service entries that are identical in both.
- * Networks, peers and node addresses are kept in full.
+ * Returns copies of the old and new desired state, with the unchanged task and service entries removed. Networks, peers
+ * and node addresses are kept in full.
  */
 export function changedParts(
   before: FilterPlan,
@@ -83,8 +83,8 @@ function isSamePort(a: Entry<"ports">, b: Entry<"ports">): boolean {
 }
 
 /**
- * Returns a copy of `plan` in which each list of target tasks is replaced by whether it has any entries. If two such
- * copies are equal, the iptables chains that dispatch to services need no change.
+ * Returns a copy of `plan` in which each list of target tasks is replaced by a boolean: true if the list is not empty.
+ * If two such copies are equal, the iptables chains that dispatch to services need no change.
  */
 export function membershipOf(plan: FilterPlan): object {
   const member = <Item extends { targets: string[]; unready: string[] }>(item: Item) => ({

@@ -5,7 +5,7 @@ import { encryptedMtu } from "./esp.ts";
 import { bridgeName, ENCRYPTED_DEVICE, MESH_DEVICE } from "./names.ts";
 
 export const NETWORK_ID_LABEL = "shoal.network.id";
-/** VXLAN over IPv4: outer IP 20, UDP 8, VXLAN 8, inner Ethernet 14. */
+/** The bytes that VXLAN over IPv4 adds to each packet: 20 (outer IP) + 8 (UDP) + 8 (VXLAN) + 14 (inner Ethernet). */
 export const VXLAN_OVERHEAD_BYTES = 50;
 
 export type DockerNetworkBody = {
@@ -45,8 +45,8 @@ export function mtuOption(options: Record<string, string>): number | undefined {
 }
 
 /**
- * Returns the MTU of an overlay network's containers. As in Swarm, the MTU option describes the
- * underlay, so encapsulation is subtracted from it. Source: moby libnetwork/drivers/overlay, maxMTU.
+ * Returns the MTU for containers on an overlay network. As in Swarm, the network's MTU option is the underlay MTU, so
+ * the encapsulation overhead is subtracted from it. Source: moby libnetwork/drivers/overlay, maxMTU.
  */
 export function networkMtu(
   network: { spec: Pick<NetworkSpec, "Driver" | "Options" | "EnableIPv6"> },
@@ -58,9 +58,11 @@ export function networkMtu(
 }
 
 /**
- * Returns the body of the POST /networks/create request that implements an overlay network on this node: a plain bridge
- * network with the same subnet and gateway on every node. It keeps the overlay network's name, because libnetwork
- * chooses a container's default route by network name, and shoal must be able to predict that choice.
+ * Returns the POST /networks/create body for this node's part of an overlay network. That part is a plain bridge
+ * network, with the same subnet and gateway on every node.
+ *
+ * The bridge network gets the overlay network's name. libnetwork chooses a container's default route by network name,
+ * and shoal must be able to predict that choice.
  */
 export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkBody {
   const { subnet, gateway, subnet6, gateway6, spec } = network;
@@ -91,8 +93,8 @@ export function dockerNetworkBody(network: Network, mtu: number): DockerNetworkB
       // networks.
       "com.docker.network.bridge.enable_icc": "true",
       [MTU_OPTION]: String(mtu),
-      // Docker 28.2 and later drop packets to container addresses that arrive from any device not named here, so name
-      // the VXLAN device. Earlier versions ignore the option.
+      // Name the VXLAN device as trusted. Docker 28.2 and later drop packets to container addresses if they arrive from
+      // an untrusted device. Earlier versions ignore this option.
       "com.docker.network.bridge.trusted_host_interfaces": isEncrypted(network)
         ? ENCRYPTED_DEVICE
         : MESH_DEVICE,

@@ -36,8 +36,8 @@ export type Outbound = {
   keyId: string;
   target: string;
   /**
-   * The outbound security association for each of this node's key generations (random inputs to key derivation), newest
-   * last.
+   * One outbound security association for each of this node's key generations, newest last. A key generation is a
+   * random value from which the node derives its keys.
    */
   byGeneration: { generation: string; association: Association }[];
 };
@@ -54,8 +54,8 @@ export type EncryptionPlan = {
   /** This node's key generations (random inputs to its outbound IPsec keys) that the managers have confirmed. */
   generations: string[];
   /**
-   * The IPsec security associations (SAs) derived from the cluster's keys. Absent while the keys are unknown, as after
-   * a start without managers; existing SAs are then left in place.
+   * The IPsec security associations (SAs) derived from the cluster's keys. Absent while the keys are unknown, for
+   * example after starting with no manager reachable. Existing SAs are then left in place.
    */
   keyed?: {
     keyIds: string[];

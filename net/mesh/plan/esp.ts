@@ -23,7 +23,7 @@ export type Association = {
   target: string;
   /** The security parameter index, unique per receiver (see `spiOf`). */
   spi: number;
-  /** `0x` and 72 hex digits: AES-256 key, then the 4 bytes of salt of RFC 4106. */
+  /** The key as `0x` followed by 72 hex digits: an AES-256 key, then a 4-byte salt (RFC 4106). */
   key: string;
 };
 
@@ -33,8 +33,8 @@ const SPI_BITS = 20;
 /** Lower SPIs are reserved (RFC 4303 §2.1). */
 const SPI_MIN = 256;
 /**
- * The number of SPI bits that hold two rotating 2-bit counters (epochs): one for the cluster key and one for the
- * sender's key generation.
+ * The number of SPI bits used for epochs. An epoch is a 2-bit counter that wraps around. The SPI has one for the
+ * cluster key and one for the sender's key generation.
  */
 const EPOCH_BITS = 4;
 
@@ -73,9 +73,9 @@ export function deriveEsp(
 }
 
 /**
- * Builds an SPI from the sender's node index (upper 12 bits) and 20 derived bits. Indexes above 4,095 do not fit, so
- * those nodes share the unused range of index 0. Each of them gets 16 SPIs there, selected by the rotating counters
- * (epochs) of the cluster key and of the sender's key generation.
+ * Builds an IPsec SPI from the sender's node index (upper 12 bits) and 20 derived bits. An index above 4,095 does not
+ * fit in 12 bits. Each such node instead gets 16 SPIs in the unused range of index 0. The rotation counters (epochs) of
+ * the cluster key and of the sender's key select one of the 16.
  */
 function spiOf(index: number, low: number, [keyId, generation]: [string, string]): number {
   if (isMarked({ index })) return index * 2 ** SPI_BITS + low;

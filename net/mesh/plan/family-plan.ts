@@ -92,8 +92,8 @@ export type FamilyState = {
   claims: Map<string, number>;
   tasksOf: Map<string, PlannedTask[]>;
   /**
-   * The routes to remote tasks, grouped by task key. Addresses that several owners claim are in `contestedRoutes`
-   * instead.
+   * The routes to remote tasks, grouped by task key. If an address is claimed more than once, its route is in
+   * `contestedRoutes` instead.
    */
   routes: Runs<MeshRoute>;
   contestedRoutes: MeshRoute[];
@@ -104,7 +104,7 @@ export type FamilyState = {
   ready: Runs<string>;
   /** Published ports, by service. */
   ports: Runs<FilterPlan["ports"][number]>;
-  /** This and the following lists are sorted. */
+  /** This list and those below it are sorted. */
   virtualIps: FilterPlan["virtualIps"];
   localAddresses: string[];
   selfLoops: SelfLoop[];
@@ -231,8 +231,8 @@ export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyS
 }
 
 /**
- * Updates the count of owners per address for the changed tasks. Returns false if one of their old or new addresses
- * also has another owner.
+ * Updates `claims`, the number of owners of each address, for the changed tasks. Returns false if a changed task shares
+ * its old or new address with another owner.
  */
 function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChange[]): boolean {
   for (const { before } of changes) {
@@ -310,8 +310,9 @@ function moveTasks(
 }
 
 /**
- * Updates the count of owners per address and chain name for removed (`gone`) and added (`come`) virtual IPs. Returns
- * false if any of them also has another owner.
+ * Updates `claims`, which counts the users of each address and chain name. `gone` lists the removed virtual IPs, and
+ * `come` lists the added ones. Returns false on a conflict, that is, if an address or chain name has more than one
+ * user.
  */
 function moveServiceClaims(
   claims: Map<string, number>,
@@ -330,8 +331,8 @@ function moveServiceClaims(
 }
 
 /**
- * Returns a copy of the list with the changed virtual IPs replaced. A changed entry that is missing from the list was
- * skipped because of a conflict, and is not added.
+ * Returns a copy of `list` in which each entry of `changed` replaces the matching virtual IP. An entry without a match
+ * is not added, because a conflict excluded it from the list earlier.
  */
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();
@@ -399,8 +400,9 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
 }
 
 /**
- * Chooses one route for each address that several owners claim: the route of the last task in key order. No route is
- * kept for an address that belongs to a node, a local task or a virtual IP, because it would divert that traffic.
+ * Resolves conflicts between routes to the same address. If several tasks claim an address, the last task in key order
+ * gets the route. If the address belongs to a node, a local task or a virtual IP, all its conflicting routes are
+ * dropped, because they would divert its traffic.
  */
 function settledRoutes(
   contested: readonly MeshRoute[],
@@ -470,7 +472,7 @@ function serviceParts(
   const isHere = ({ endpoint }: PlannedTask) => endpoint.nodeId === context.selfId;
   const { balancing } = service;
   const hasAffinity = balancing?.hasAffinity === true;
-  /** Returns only the local tasks if the service prefers them and there are any. */
+  /** Returns the local tasks if the service prefers local tasks and has some. Otherwise returns all the given tasks. */
   const nearest = (some: readonly PlannedTask[]) => {
     const here = balancing?.isLocalFirst ? some.filter(isHere) : [];
     return here.length > 0 ? here : some;

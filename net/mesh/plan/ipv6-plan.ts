@@ -67,8 +67,8 @@ export function taskInIpv6(
     networkById.has(networkId),
   );
   if (addresses.length === 0) return undefined;
-  // Published ports must forward to the network that has the container's default route. Docker puts the IPv6 default
-  // route on the same network as the IPv4 default route, or sets none.
+  // Published ports must forward to the container's address on the network that has its default route. If Docker sets
+  // an IPv6 default route, it uses the same network as for IPv4.
   const wayOut = endpoint.addresses.find(({ address }) => address === published4)?.networkId;
   const published = addresses.find(({ networkId }) => networkId === wayOut)?.address;
   return { key, endpoint: { ...endpoint, addresses }, published };

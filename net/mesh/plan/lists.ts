@@ -21,7 +21,10 @@ export function emptyRuns<Item>(): Runs<Item> {
   return { owners: [], runs: [], items: [] };
 }
 
-/** Appends the entries (`run`) of one owner to the list. Owners must be added in sorted order. */
+/**
+ * Appends the entries (`run`) of one owner, such as a task or service, to the list. Owners must be added in sorted
+ * order.
+ */
 export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item[]): void {
   if (run.length === 0) return;
   list.owners.push(owner);
@@ -30,8 +33,8 @@ export function addRun<Item>(list: Runs<Item>, owner: string, run: readonly Item
 }
 
 /**
- * Returns the list with the entries of each owner in `changes` replaced. Returns the same list object if nothing
- * differs.
+ * Replaces the entries of each owner (a task or service) in `changes`, and returns the resulting list. Returns the
+ * original list object if nothing differs.
  */
 export function patchRuns<Item>(
   list: Runs<Item>,

@@ -85,8 +85,8 @@ export function changedEntries<Entry>(
     changes.set(key, { key, before: entries[place], after: undefined });
     place += 1;
   };
-  // Walk the map and the snapshot in parallel. A Map keeps insertion order, so snapshot keys that are skipped were
-  // removed, and new keys come at the end.
+  // Walk the map and the snapshot in parallel. A Map keeps insertion order, so any snapshot key that the walk skips has
+  // been removed. New keys come at the end.
   map.forEach((after, key) => {
     for (let seen = keys[place]; seen !== undefined && seen !== key; seen = keys[place]) skip(seen);
     const before = place < keys.length ? entries[place] : changes.get(key)?.before;

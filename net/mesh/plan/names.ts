@@ -21,56 +21,57 @@ export const NFT_TABLE = "shoal";
 /** The protocol number of shoal's routes: `ip route show proto 117` lists them. */
 export const ROUTE_PROTOCOL = 117;
 /**
- * The priority of the `ip rule` that lets replies marked by shoal skip the routing rules of other software. VPNs would
- * otherwise route these packets through their own tables, and Tailscale's fwmark equals shoal's mark for node index 8.
- * It must be below 100, where NetBird's rules start.
+ * The priority of the `ip rule` that lets replies marked by shoal skip the routing rules of other software. Without the
+ * rule, VPNs would route these packets through their own tables. For example, Tailscale's fwmark equals shoal's mark
+ * for node index 8. The priority must be below 100, where NetBird's rules start.
  */
 export const RULE_BYPASS_PRIORITY = 90;
 /** The priority of the `ip rule` that lets packets without shoal's fwmark skip the per-peer rules. */
 export const RULE_GATE_PRIORITY = 19_999;
 /**
- * The base priority of the `ip rule`s that route replies back through the peer that a client connected to. The peer
- * with node index i uses this + i. Peers with an index above 4,095 have no rule.
+ * The base priority of the `ip rule`s that route replies back through the peer that a client connected to. A peer's
+ * rule has this priority plus the peer's node index. Peers with an index above 4,095 have no rule.
  */
 export const RULE_PEER_PRIORITY = 20_000;
 /**
- * The base number of the routing tables that send replies back through a peer. The peer with node index i uses this +
- * i. The value is far from commonly used numbers: Amazon's tools, for example, number the tables of additional network
- * interfaces from 10,000.
+ * The base number of the routing tables that send replies back through a peer. A peer's table is this number plus its
+ * node index. The value is high to avoid other software's tables: Amazon's tools, for example, start at 10,000 for
+ * additional network interfaces.
  */
 export const RETURN_TABLE = 117_010_000;
 /**
- * The priority of a no-op `ip rule` that follows the last per-peer rule. Packets that skip the per-peer rules jump to
- * it.
+ * The priority of a no-op `ip rule` placed after the last per-peer rule. It is the jump target for packets that skip
+ * the per-peer rules.
  */
 export const RULE_CLOSE_PRIORITY = RULE_PEER_PRIORITY + MARKED_INDEX_MAX + 1;
-/** The lowest priority of the range in which shoal looks for its own `ip rule`s. */
+/** The lowest priority that shoal scans when it looks for its own `ip rule`s. */
 export const RULE_FIRST_PRIORITY = 19_990;
 /**
- * The priority of the `ip rule`s that make marked packets from an encrypted network's bridge jump to the encrypted
+ * The priority of the `ip rule`s that match marked packets from an encrypted network's bridge. These rules jump to the
  * per-peer rules at `RULE_ENCRYPTED_PRIORITY`.
  */
 export const RULE_BRANCH_PRIORITY = 20_000;
 /**
- * The base priority of the `ip rule`s that route replies from encrypted networks back through a peer. The peer with
- * node index i uses this + i.
+ * The base priority of the per-peer `ip rule`s that route replies from encrypted networks back through a peer. Each
+ * peer's rule uses this priority plus the peer's node index.
  */
 export const RULE_ENCRYPTED_PRIORITY = 25_000;
 /**
- * The priority of a no-op `ip rule` that follows the last per-peer rule for encrypted networks. Packets that skip those
- * rules jump to it.
+ * The priority of a no-op `ip rule` that serves as a jump target. It comes after the per-peer rules for encrypted
+ * networks, so a packet skips those rules by jumping to it.
  */
 export const RULE_ENCRYPTED_CLOSE_PRIORITY = RULE_ENCRYPTED_PRIORITY + MARKED_INDEX_MAX + 1;
 /**
- * The routing table that sends traffic from encrypted networks to other nodes' overlay addresses over the encrypted
- * device. Replies to clients of the peer with node index i use table number this + i.
+ * The routing table for traffic from encrypted networks to other nodes' overlay addresses. It uses the encrypted VXLAN
+ * device. Each peer also has a table for replies to its clients, whose number is this value plus the peer's node index.
  */
 export const ENCRYPTED_TABLE = 117_020_000;
 
 /** The IPsec request ID that identifies shoal's security associations and policies. */
 export const XFRM_REQID = 7_563_373;
 /**
- * The priorities of the IPsec policies that require encryption, and of those that block all other traffic on the port.
+ * The priorities of two kinds of IPsec policy. The first requires encryption on the encrypted VXLAN port, and the
+ * second blocks all other traffic on that port.
  */
 export const XFRM_PRIORITY = 1_170;
 export const XFRM_BLOCK_PRIORITY = 1_171;
@@ -94,8 +95,8 @@ export const MARK_PUBLISHED = 0x2000_0000;
 export const MARK_SNAT = 0x4000_0000;
 
 /**
- * Bit 30 of the packet mark: the packet is for IPVS, and the whole mark identifies the IPVS service (`ipvsAddressMark`,
- * `ipvsPortMark`). In such a mark, bit 29 indicates a published port.
+ * Bit 30 of the packet mark flags a packet for IPVS. The whole mark then identifies the IPVS service
+ * (`ipvsAddressMark`, `ipvsPortMark`). If bit 29 is also set, the service is a published port.
  */
 export const IPVS_MARK = 0x4000_0000;
 export const IPVS_MARK_PORT = 0x2000_0000;
@@ -117,15 +118,19 @@ export function isBridgeName(device: string): boolean {
   return BRIDGE_NAME.test(device);
 }
 
-/** Returns the UDP port of the encrypted VXLAN device. On the wire it is hidden inside ESP. */
+/**
+ * Returns the UDP port of the encrypted VXLAN device. This port is not visible on the network, because the packets are
+ * wrapped in IPsec ESP.
+ */
 export function encryptedPort(dataPathPort: number): number {
   return dataPathPort + 1;
 }
 
 /**
- * The base addresses to which a node's index is added to get an address for use on shoal's own devices. `marked` is a
- * link-local block for indexes up to 4,095. `beyond` is in the reserved range 240.0.0.0/4, for higher indexes that do
- * not fit in that block.
+ * Base addresses for shoal's own devices. A node's address is the base address plus its node index.
+ * - `marked` is a link-local block, used for indexes up to 4,095.
+ * - `beyond` is in the reserved range 240.0.0.0/4. It is used for higher indexes, which do not fit in the link-local
+ *   block.
  */
 type IndexBlocks = { marked: number; beyond: number };
 const PROBE_BLOCKS: IndexBlocks = { marked: 0xa9fe_1000, beyond: 0xf054_0000 };
@@ -135,7 +140,10 @@ function indexAddress(blocks: IndexBlocks, index: number): string {
   return formatIpv4((isMarked({ index }) ? blocks.marked : blocks.beyond) + index);
 }
 
-/** Returns the address on a node's encrypted device that `shoal net doctor` probes to test encrypted traffic. */
+/**
+ * Returns the IP address that `shoal net doctor` probes to test encrypted traffic to a node. The address is on that
+ * node's encrypted VXLAN device.
+ */
 export function encryptedProbeAddress(index: number): string {
   return indexAddress(PROBE_BLOCKS, index);
 }
@@ -166,8 +174,8 @@ export function isNatTunnelAddress(address: string): boolean {
 }
 
 /**
- * Returns the UDP port on which the NAT tunnel listens. It is the data path port + 3, because + 2 would by default be
- * 4791, which RDMA uses.
+ * Returns the UDP port on which the NAT tunnel listens: the data path port + 3. An offset of 2 is avoided, because it
+ * would give 4791 by default, which is the port for RDMA.
  */
 export function natTunnelPort(dataPathPort: number): number {
   return dataPathPort + 3;
@@ -180,7 +188,7 @@ export function meshMac(dataPathAddr: string): string {
   return macOf("02:53", dataPathAddr);
 }
 
-/** Like `meshMac`, for the encrypted device. */
+/** Derives the MAC address of a node's encrypted VXLAN device from its underlay address. */
 export function encryptedMac(dataPathAddr: string): string {
   return macOf("02:55", dataPathAddr);
 }
@@ -193,12 +201,12 @@ function macOf(prefix: string, dataPathAddr: string): string {
 }
 
 /**
- * The prefix of the nodes' own IPv6 addresses inside the overlay (mesh addresses). It lies in MESH_POOL6
- * (core/allocator/address6.ts), a range that is never assigned to a network.
+ * The prefix of the nodes' own IPv6 addresses inside the overlay (mesh addresses). It is part of MESH_POOL6
+ * (core/allocator/address6.ts), which is never assigned to a network.
  */
 const MESH_PREFIX6 = 0xfd73_686f_616cn << 80n;
 
-/** Derives a node's IPv6 address inside the overlay from its IPv4 address inside the overlay (its mesh address). */
+/** Derives a node's IPv6 overlay address from its IPv4 overlay address (`meshAddress`). */
 export function meshAddress6(meshAddress: string): string {
   const value = parseIpv4(meshAddress);
   assert(value !== undefined, `The mesh address "${meshAddress}" must be IPv4`);
@@ -209,9 +217,9 @@ export function meshAddress6(meshAddress: string): string {
 const ENCRYPTED_PREFIX6 = 0xfe80_0000_0000_0000_0000_736fn << 32n;
 
 /**
- * Returns the IPv6 next hop for reaching a node over the encrypted VXLAN device. It is a link-local address, because
- * the node's regular overlay address is routed over the unencrypted device, and the kernel would reject it as a next
- * hop on another device.
+ * Returns the IPv6 next hop for reaching a node over the encrypted VXLAN device. The next hop is a link-local address.
+ * The node's regular overlay address cannot be used: it is routed over the unencrypted device, so the kernel would
+ * reject it as a next hop on another device.
  */
 export function encryptedGateway6(meshAddress: string): string {
   const value = parseIpv4(meshAddress);
@@ -220,9 +228,8 @@ export function encryptedGateway6(meshAddress: string): string {
 }
 
 /**
- * A link-local address added to every IPv6 bridge. The address that the kernel assigns is unusable for two seconds
- * during duplicate address detection, and without one the bridge could not resolve containers' MAC addresses in that
- * time.
+ * A link-local address that is added to every IPv6 bridge. The bridge needs a link-local address to resolve containers'
+ * MAC addresses. The kernel's own address is unusable for the first two seconds, during duplicate address detection.
  */
 export const BRIDGE_LINK_LOCAL = "fe80::7368:6f61:6c";
 
@@ -237,8 +244,8 @@ export function nodeMark(index: number): number {
 }
 
 /**
- * Returns the packet mark that routes a reply back through the node with this index, which the external client
- * connected to.
+ * Returns the packet mark for replies to an external client. The mark routes them back through the node that the client
+ * connected to. `index` is that node's index.
  */
 export function returnMark(index: number): number {
   return (MARK_RETURN | nodeMark(index)) >>> 0;
@@ -251,8 +258,8 @@ export function chainNamePart(id: string): string {
 }
 
 /**
- * Derives a virtual IP's IPVS firewall mark from the low 28 bits of the address, so that marks need not be allocated.
- * Those bits are enough to tell private IPv4 addresses apart.
+ * Derives a virtual IP's IPVS firewall mark from the low 28 bits of the address, so no mark allocator is needed. These
+ * 28 bits are enough to tell private IPv4 addresses apart.
  */
 export function ipvsAddressMark(address: string): number {
   return (IPVS_MARK | ((parseIpv4(address) ?? 0) & 0x0fff_ffff)) >>> 0;

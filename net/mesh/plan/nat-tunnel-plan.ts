@@ -1,14 +1,15 @@
 /**
  * Decides how this node reaches each peer when nodes are behind NAT.
  *
- * - Neither node is behind NAT, or both are: directly, at the peer's own address.
- * - Exactly one is behind NAT: through the NAT tunnel (net/nat-tunnel), using a placeholder address for the peer.
- * - Both are behind NAT and have different `shoal.site` labels: through the NAT tunnel, relayed by a node that both can
- *   reach.
+ * - If neither node is behind NAT, they connect directly.
+ * - If exactly one is behind NAT, they use the NAT tunnel (net/nat-tunnel). The peer gets a placeholder address.
+ * - If both are behind NAT, they connect directly, unless their `shoal.site` labels differ. In that case they use the
+ *   NAT tunnel, relayed by a node that both can reach.
  *
- * The label is needed because public addresses do not show whether two hosts share a LAN: they change, and two LANs may
- * have the same public address. If two unlabelled peers have the same private address, the peer that shares this node's
- * public address is preferred.
+ * The label is needed because public addresses do not show whether two hosts share a LAN. Public addresses change, and
+ * two LANs may have the same one.
+ *
+ * If two unlabelled peers have the same private address, the peer with this node's public address is preferred.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";

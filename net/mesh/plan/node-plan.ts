@@ -67,8 +67,8 @@ function returnRoute(
 }
 
 /**
- * The `ip rule` that lets replies marked by shoal skip the routing rules of other software, such as VPNs. A packet
- * whose fwmark has any additional bits does not match, because that mark belongs to other software.
+ * The `ip rule` that lets replies marked by shoal skip the routing rules of other software, such as VPNs. The rule does
+ * not match an fwmark with extra bits set, because such a mark belongs to other software.
  */
 export const bypassRule = {
   priority: RULE_BYPASS_PRIORITY,
@@ -109,8 +109,8 @@ function jumpTargetRule(priority: number): MeshRule {
 }
 
 /**
- * Returns the routes that send traffic from encrypted networks over the encrypted device: to the peers' own overlay
- * addresses, and back to external clients that connected through a peer.
+ * Returns the routes that use the encrypted VXLAN device. They carry traffic from encrypted networks to each peer's own
+ * overlay address, and replies to external clients that connected through that peer.
  */
 export function encryptedReturns(hops: readonly Hop[], source: string): MeshRoute[] {
   const device = ENCRYPTED_DEVICE;
@@ -212,7 +212,7 @@ export function planSysctls(present: Network[], options: PlanOptions): MeshSysct
     for (const [name, value] of values) {
       sysctls.push({ key: `net.ipv4.conf.${bridge}.${name}`, value, device: bridge });
     }
-    // The default delays each proxied ARP answer by up to 0.8 s at random.
+    // Answer proxy ARP requests immediately. By default, the kernel adds a random delay of up to 0.8 s.
     sysctls.push({ key: `net.ipv4.neigh.${bridge}.proxy_delay`, value: 0, device: bridge });
   }
   return sysctls;

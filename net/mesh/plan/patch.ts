@@ -36,8 +36,8 @@ export type PlanState = {
   ipv4: FamilyState;
   ipv6?: FamilyState;
   /**
-   * Convert a task's endpoint to its IPv4 form, and that form to IPv6. Each returns undefined if the task is not
-   * configured in that address family.
+   * `inIpv4` converts a task's endpoint to its IPv4 form, and `inIpv6` converts that result to IPv6. Each returns
+   * undefined if the task is not configured in that address family.
    */
   inIpv4(key: string, endpoint: EndpointEntry): PlannedTask | undefined;
   inIpv6(task: PlannedTask): PlannedTask | undefined;
@@ -119,8 +119,8 @@ function idsOf(...services: (ServiceEntry | undefined)[]): string[] {
 }
 
 /**
- * Returns the IPv4 services and published ports with the service changes applied. Returns undefined if any entries
- * conflict before or after the change, because resolving conflicts requires a full recomputation.
+ * Applies the service changes to the IPv4 services and published ports, and returns the result. Returns undefined if
+ * any entries conflict, before or after the changes. The caller must then recompute everything to resolve the conflict.
  */
 function contextAfter(
   last: PlanState,
@@ -150,8 +150,8 @@ function contextAfter(
 }
 
 /**
- * Returns `context6` with its services and published ports updated from the IPv4 values, converting virtual IPs to
- * IPv6.
+ * Returns a copy of the IPv6 context with the services and published ports of the IPv4 context. Virtual IPs are
+ * converted to IPv6.
  */
 function contextInIpv6(
   context6: FamilyContext,
@@ -161,8 +161,8 @@ function contextInIpv6(
 }
 
 /**
- * Updates the number of local task addresses on each network. Returns false if that adds a network to this node or
- * removes one, in which case the desired state must be recomputed from scratch.
+ * Updates the number of local task addresses on each network. Returns false if this node gains or loses a network as a
+ * result. The desired state must then be recomputed from scratch.
  */
 function updateLocalAddressCounts(last: PlanState, changes: readonly TaskChange[]): boolean {
   const { localAddressCounts: legsHere } = last;

@@ -77,7 +77,10 @@ export type PlanOptions = {
    * masqueraded, so the task does not see the client's address.
    */
   hasBrNetfilter: boolean;
-  /** Makes virtual IPs local addresses, as IPVS requires. Otherwise they get a link-scope route. @default false */
+  /**
+   * If true, virtual IPs are configured as local addresses of the host, as IPVS requires. Otherwise they get a
+   * link-scope route. @default false
+   */
   hasLocalVirtualIps?: boolean;
   /** Additional sysctls that the backend needs. @default none */
   sysctls?: readonly MeshSysctl[];
@@ -98,8 +101,8 @@ export type MeshRoute = {
   /** The routing table: `main` or a table number. */
   table: string;
   /**
-   * The next hop. In IPv4 it is the remote node's host address, and in IPv6 its address inside the overlay. Absent for
-   * routes to virtual IPs.
+   * The next hop. For IPv4, this is the remote node's host address. For IPv6, it is the remote node's overlay address.
+   * Absent for routes to virtual IPs.
    */
   via?: string;
   /** The preferred source address, which is this node's own address inside the overlay (its mesh address). */
@@ -163,8 +166,9 @@ export type FilterPlan = {
   balance: "random" | "increment";
   hasBrNetfilter: boolean;
   /**
-   * True if this node's index is above 4,095 and does not fit in the packet mark with which peers route replies back.
-   * The node must then masquerade published-port connections to remote tasks.
+   * True if this node's index is above 4,095. Peers route replies back to a node by storing its index in the packet
+   * mark, and a higher index does not fit. Such a node must masquerade connections from its published ports to remote
+   * tasks.
    */
   isBeyondMarks?: true;
   /** The other nodes. `address` is the underlay address, and `mac` is the source MAC of their VXLAN frames. */
@@ -185,8 +189,9 @@ export type FilterPlan = {
   /** The addresses of local tasks. A task may be balanced to itself, which needs hairpin NAT. */
   localAddresses: string[];
   /**
-   * Pairs of a node's host address and a task with published ports on the same node. Such connections are masqueraded,
-   * because that node would drop a forwarded packet that has its own address as the source.
+   * Pairs of a node's host address and a task on that node that has published ports. Connections from that address to
+   * that task are masqueraded. Otherwise the node would drop the forwarded packets, because their source is its own
+   * address.
    */
   selfLoops: { node: string; task: string }[];
   /** The target ports of local tasks that are behind published ports. */
@@ -273,12 +278,12 @@ export function createPlanMemory(): PlanMemory {
 }
 
 /**
- * Computes the desired kernel networking state of this node, which `table.settings` identifies. Returns undefined if
- * the table's peers do not include this node. `presentNetworkIds` lists the overlay networks in the local Docker
- * Engine.
+ * Computes the desired kernel networking state of this node. `table.settings` identifies the node, and
+ * `presentNetworkIds` lists the overlay networks in the local Docker Engine. Returns undefined if this node is not
+ * among the table's peers.
  *
- * `memory` holds the previous result to allow an incremental update, which yields the same state. It compares table
- * entries by object identity, so entries must be replaced rather than mutated.
+ * `memory` holds the previous result, so that the state can be updated incrementally. The outcome is the same as with a
+ * full computation. Changes are detected by object identity, so table entries must be replaced rather than mutated.
  */
 export function planMesh(
   table: MeshTable,
@@ -287,7 +292,7 @@ export function planMesh(
   memory: PlanMemory = createPlanMemory(),
 ): MeshPlan | undefined {
   const { last } = memory;
-  // `patchPlan` modifies the previous state, so it must not stay in `memory`.
+  // Remove the previous state from `memory` first, because `patchPlan` modifies it in place.
   delete memory.last;
   const next =
     (last && isSameInputs(last.inputs, table, presentNetworkIds, options)
@@ -346,7 +351,8 @@ function planAll(
     return (entry && inIpv4(key, entry)) ?? [];
   });
   const legsHere = countLocalAddresses(tasks, self);
-  // Include networks with an assigned task before Docker creates them, so that routes exist before the first packet.
+  // Also include networks that Docker has not created yet, if a task on this node needs them. Their routes then exist
+  // before the first packet is sent.
   const presentIds = new Set([...presentNetworkIds, ...legsHere.keys()]);
   const present = networks.filter((network) => presentIds.has(network.id) && isCarried(network));
 
@@ -390,8 +396,8 @@ function planAll(
       isAddress: isIpv4,
     },
     tasks,
-    // The addresses that belong to nodes, which no task may claim: their overlay addresses, and the addresses on the
-    // encrypted device that `shoal net doctor` probes.
+    // Reserve the nodes' own addresses, so that no task can claim them. These are the overlay addresses, and the
+    // addresses that `shoal net doctor` probes on the encrypted device.
     [
       ...meshAddresses,
       ...(encryption ? peers.map(({ index }) => encryptedProbeAddress(index)) : []),
@@ -555,8 +561,8 @@ type Ipv6Part = {
 const IPV6_MTU_MIN = 1_280;
 
 /**
- * Computes the desired IPv6 state from the tasks' IPv4 entries. Returns undefined if no network has IPv6 or this node
- * cannot use IPv6.
+ * Computes the desired IPv6 networking state, starting from the tasks as planned for IPv4. Returns undefined if no
+ * network has IPv6 or this node cannot use IPv6.
  */
 function planIpv6(
   choices: Choices,

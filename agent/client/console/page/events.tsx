@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /**
- * Components that list the events of the cluster or of one object, and the changes since a given time, with rollback
- * buttons.
+ * Components that list events for the cluster or for one object. They also list the changes since a given time, with
+ * rollback buttons.
  */
 import { useState } from "hono/jsx/dom";
 import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../event-log/entry.ts";
@@ -21,8 +21,8 @@ const MADE = new Set(["service", "stack", "network", "secret", "config", "cluste
 const LOOKS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
 
 /**
- * Selects events. `about` names one object, or is empty for all. `until` is the end of the time range, by default now.
- * The events are reloaded whenever `state` changes.
+ * A query for events. `about` names one object, or is empty for all objects. `until` is the end of the time range, and
+ * defaults to now. The events are reloaded whenever `state` changes.
  */
 type EventQuery = { about: string; since: string; until?: number; state: string };
 
@@ -32,7 +32,8 @@ function useEvents({ about, since, until, state }: EventQuery): {
 } {
   const end = until === undefined ? "" : `&until=${until / 1_000}`;
   const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
-  // Also reload on a timer: a change that is reverted immediately adds events without changing `state`.
+  // Also reload on a timer, because `state` does not reveal every new event. For example, a change that is reverted
+  // immediately leaves `state` the same.
   const turn = useTicks(AGAIN_MS);
   const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${turn}`);
   // After an invalid query, show its error instead of the previous query's events.

@@ -122,7 +122,10 @@ function Console() {
   );
 }
 
-/** Keys 1 to 6 select a page and / searches. Escape leaves a field, returns to the present, or goes back. */
+/**
+ * Handles keyboard shortcuts. Keys 1 to 6 select a page, and `/` focuses the search box. Escape leaves the focused
+ * field. Outside a field, it clears the time selected on the timeline, or else goes to the previous page.
+ */
 function onKey(event: KeyboardEvent): void {
   const { target, key } = event;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
