@@ -66,7 +66,7 @@ test("followAddress() adopts a stable new address and reports it once", async ()
   };
   const life = {
     now: { state, isStopping: false },
-    ports: { files: { saveIdentity: () => undefined } },
+    deps: { files: { saveIdentity: () => undefined } },
     log: { warn: () => undefined },
   } as unknown as Lifecycle;
   const follower = followAddress(life, () => interfaces, 5);
@@ -98,7 +98,7 @@ test("a new address is used while the disk is full, and saved once there is spac
   };
   const life = {
     now: { state, isStopping: false },
-    ports: { files: { saveIdentity } },
+    deps: { files: { saveIdentity } },
     log: { warn: () => undefined },
   } as unknown as Lifecycle;
   const follower = followAddress(life, () => interfaces, 5);
