@@ -63,7 +63,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "ReadIndex before the own term's first commit",
     simulator: "raft",
     file: "core/raft/raft.ts",
-    find: "  if (log.commitIndex < raft.noopIndex) return; // First commit an entry in this term.",
+    find: "  if (log.commitIndex < raft.noopIndex) return;",
     replace: "",
   },
   {

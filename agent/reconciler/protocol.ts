@@ -88,7 +88,8 @@ export type ReconcilerOutput =
    */
   | {
       type: "serving";
-      taskIds: string[] /** `awaitingIds` are the tasks that have started but are not listening yet. */;
+      taskIds: string[];
+      /** The tasks that have started but are not listening yet. */
       awaitingIds?: string[];
     }
   /**

@@ -1351,7 +1351,8 @@ function flushReads(raft: Raft): void {
     }
     return;
   }
-  if (log.commitIndex < raft.noopIndex) return; // A leader cannot serve reads until it has committed an entry in its own term.
+  // A leader cannot serve reads until it has committed an entry in its own term.
+  if (log.commitIndex < raft.noopIndex) return;
   if (!openRound(reads, log.commitIndex)) return;
   for (const progress of raft.progress.values()) progress.isHeartbeatDue = true;
   confirmReads(raft);

@@ -16,7 +16,7 @@ const NOT_RUN = new Map([
   ["./install.sh --check", "needs systemd: test/lab/install.test.ts"],
   ["./install.sh --binary ./shoal", "needs systemd: test/lab/install.test.ts"],
   ["shoal upgrade --to", "needs a second binary: test/lab/site-upgrade.test.ts"],
-  ["install -d -m 700 /etc/shoal", "needs systemd: test/lab/formation.test.ts"],
+  ["install -d -m 700 /etc/shoal", "needs systemd: test/lab/bootstrap.test.ts"],
   [
     "docker swarm init                        # on the first host",
     "already run by this test's setup",

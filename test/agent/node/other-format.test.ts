@@ -1,4 +1,6 @@
-/** Tests a node.json written by another version. test/lab/alone.test.ts covers databases of another version. */
+/**
+ * Tests a node.json written by another version. test/lab/offline-reboot.test.ts covers databases of another version.
+ */
 import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

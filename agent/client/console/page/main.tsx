@@ -5,7 +5,7 @@ import { DeployPage } from "./deploy.tsx";
 import { EventsPage } from "./events.tsx";
 import { HostPage } from "./host.tsx";
 import { HostsPage } from "./hosts.tsx";
-import { currentAlerts, AlertsPage } from "./look.tsx";
+import { currentAlerts, AlertsPage } from "./alerts.tsx";
 import { ManagersPage } from "./managers.tsx";
 import { NetworkPage } from "./network.tsx";
 import { HistoryPage } from "./history.tsx";
