@@ -21,7 +21,7 @@ program
   .description("show the version")
   .option(
     "--json",
-    "print JSON, including the highest cluster feature level that this binary supports",
+    "print the version and its feature level as JSON (shoal help upgrade explains feature levels)",
   )
   .action(async ({ json }: { json?: boolean }) => {
     if (json !== true) {

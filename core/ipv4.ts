@@ -48,7 +48,7 @@ export function parseIpv4Block(text: string): Ipv4Block | undefined {
   if (value === undefined || !/^\d{1,2}$/.test(length)) return undefined;
   const prefixLength = Number(length);
   if (prefixLength > 32) return undefined;
-  // Multiplication, not shifts: 2 ** 32 does not fit in a signed 32-bit number.
+  // Avoid bitwise operators: they work on signed 32-bit integers, and `size` can be as large as 2 ** 32.
   const size = 2 ** (32 - prefixLength);
   const first = value - (value % size);
   return { first, last: first + size - 1, prefixLength };

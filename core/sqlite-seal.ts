@@ -114,7 +114,7 @@ export function createRowSealer(key: Uint8Array): RowSealer {
 function decryptionError(context: string, cause?: unknown): ClusterError {
   return new ClusterError(
     "internal",
-    `Failed to decrypt a stored record (context "${context}"): it is corrupt, or was encrypted with another key`,
+    `Failed to decrypt a stored record ("${context}"): it is corrupt, or was encrypted with another key`,
     cause === undefined ? {} : { cause },
   );
 }

@@ -268,13 +268,13 @@ async function rejectAmbiguousName(founder: string): Promise<void> {
   const refuse = (why: string) =>
     new ClusterError(
       "failed-precondition",
-      `Cannot initialize the cluster as ${founder}: ${why}; the first peer must identify exactly one host`,
+      `Cannot initialize the cluster: the first entry of --cluster-peers (${founder}) ${why}. Use a name or IP address that belongs to exactly one host`,
     );
-  if (addresses.length > 1) throw refuse(`the name resolves to ${addresses.join(" and ")}`);
+  if (addresses.length > 1) throw refuse(`resolves to ${addresses.join(" and ")}`);
   const [own = ""] = hostname().split(".");
   const isOwnName = host.split(".")[0] === own;
   if (addresses.some(isLoopback) && !isOwnName)
-    throw refuse("it is a loopback address on every host");
+    throw refuse("is a loopback address, which every host has");
 }
 
 /**

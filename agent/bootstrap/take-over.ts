@@ -5,7 +5,7 @@
  */
 import type { Logger } from "../host/logger.ts";
 
-/** Maximum attempts to find the replaced node, and to remove it. */
+/** The maximum number of attempts for each of two steps: finding this host's old node, and removing that node. */
 const TRIES = 90;
 const PAUSE_MS = 1_000;
 

@@ -206,8 +206,8 @@ async function fetchHead(
     });
   } catch (cause) {
     const reason = late.signal.aborted ? "request timed out" : reasonOf(cause);
-    // A registry address such as localhost:5000 may work only on another host. Fail without retries, so that the layer
-    // is requested from the next host on this LAN at once.
+    // Nothing listens on this loopback address (such as localhost:5000), but another host may run the registry. Do not
+    // retry here, so that the next host on the LAN is asked for the layer at once.
     if (isLoopback(url) && isRefused(cause)) {
       throw new ClusterError("failed-precondition", `${url.host}: ${reason}`, { cause });
     }
@@ -230,7 +230,7 @@ function assertTls(endpoint: Endpoint, url: URL): void {
   if (!isClear || endpoint.url.protocol !== "https:" || !endpoint.tls.rejectUnauthorized) return;
   throw new ClusterError(
     "failed-precondition",
-    `${endpoint.url.host} uses TLS but referred to ${url.host} without TLS`,
+    `registry ${endpoint.url.host} uses HTTPS, but pointed to an unencrypted URL on ${url.host}. Configure the registry to use only HTTPS URLs for redirects and authentication`,
   );
 }
 

@@ -154,7 +154,7 @@ export function createSiteLayers(ports: {
             if (doubts >= REGISTRY_PROBES_MAX)
               throw new ClusterError(
                 "unavailable",
-                "the node that downloads this image layer on behalf of nearby nodes makes no progress, although the registry is reachable from this host",
+                "the layer download has stalled on another node of the site, although this node can reach the registry",
               );
           }
           return;

@@ -1,11 +1,12 @@
 /**
- * The format of log records between nodes: the engine's multiplexed framing, with a task number in its spare bytes.
+ * The format in which nodes send log lines to each other. It is the Docker Engine's log format: an 8-byte header, then
+ * the payload. Docker leaves bytes 2 and 3 unused, and shoal stores a task number there. The byte offsets are:
  *
  *   0       1      2..3          4..7           8..
- *   stream  0      task number   payload bytes  "<time> [<details> ]<line>"
+ *   stream  0      task number   payload size   "<time> [<details> ]<line>"
  *
- * The time is RFC 3339 in UTC with nine decimals, so timestamps sort as text. Tasks are numbered in the order in which
- * they were requested on the stream.
+ * The time is RFC 3339 in UTC with nine decimals, so timestamps sort as text. One connection carries the logs of
+ * several tasks, which are numbered in the order in which they were requested.
  */
 
 /** One line of a task's log. `stream` is 1 for stdout and 2 for stderr. */

@@ -81,7 +81,7 @@ export function certificateHandlers(options: {
       if (expiredNodeId && certificate && !isLatestCertificate(caller.certificate, certificate)) {
         throw new ClusterError(
           "forbidden",
-          `The certificate of node ${askingId} has expired and is not the node's latest one, so this host runs from an old copy of its disk; run "docker swarm leave --force" and join again`,
+          `The certificate of node ${askingId} has expired, and a newer one was already issued. This means that the node's host runs from an old copy of its disk. On that host, run "docker swarm leave --force" and join again`,
         );
       }
       const { id: nodeId, role } = caller;

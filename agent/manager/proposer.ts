@@ -153,7 +153,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.restoredBefore) {
       throw new ClusterError(
         "deadline",
-        "It is unknown whether the change was made, because this manager installed a snapshot of the Raft state meanwhile; check the result, and retry if necessary",
+        "The change may or may not have been made: this manager reloaded the cluster state from the leader during the request. Check the result, and retry if necessary",
         { retry: "later" },
       );
     }

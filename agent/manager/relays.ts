@@ -94,9 +94,9 @@ export function createRelays(
     onSilent: options.creditHeartbeats,
   });
   /**
-   * Returns the follower that should relay the next node session: the one that relays the fewest. Returns undefined if
-   * the leader should accept the session itself. A follower is chosen only if it has fewer sessions than the leader
-   * holds directly.
+   * Chooses a follower to relay the next node session to the leader. Picks the reachable follower with the fewest
+   * sessions. Returns undefined if the leader should accept the session directly. That is the case if the leader has
+   * fewer than DIRECT_MIN direct sessions, or if no reachable follower has fewer sessions than the leader.
    */
   const lighter = () => {
     const loads = relayed.loads();

@@ -85,7 +85,7 @@ export function createNodeSessions(options: {
     if (held?.nodeId === nodeId) return held;
     throw new ClusterError(
       "not-found",
-      `The leader has no session ${sessionId} for this node: the node must open a new session`,
+      `The leader has no session ${sessionId} for the calling node, which must open a new session`,
     );
   };
   const sendAssignments = (output: Extract<StateOutput, { type: "assignments" }>) => {
@@ -103,7 +103,7 @@ export function createNodeSessions(options: {
       ? openAssignments(vault, output.message, (error) => {
           log.error(
             { node: held.nodeId, err: error.message },
-            "Failed to decrypt an assignment; it was not sent to the node",
+            "Failed to decrypt a secret, registry credential or network key; the node that needs it did not receive it",
           );
           held.isPartial = true;
         })

@@ -108,7 +108,7 @@ export function planLocalRestart(
   };
 }
 
-/** Returns when the restart policy allows the next attempt, or undefined if it allows none. */
+/** Returns the earliest time of the next restart, or undefined if the restart policy allows no restart. */
 function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
@@ -139,8 +139,8 @@ export function jobRunEnded(
 }
 
 /**
- * Returns when a cron job last ran. Returns undefined if the task is not a cron job, or if restart condition `none`
- * forbids running it again.
+ * Returns the time of a cron job's last run. Returns undefined if the task is not a cron job, or if restart condition
+ * `none` forbids running it again.
  */
 function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixMs | undefined {
   const isScheduled = task.serviceLabels[SCHEDULE_LABEL] !== undefined;

@@ -12,7 +12,7 @@ export type OfflineMode = {
    * Returns the start time of offline mode, which may be in the future. Returns undefined while a manager is reachable.
    */
   fromMs(): UnixMs | undefined;
-  /** Returns when contact with the managers was lost, or undefined while a manager is reachable. */
+  /** Returns the time at which contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
   managerReached(): void;
   /** Records the loss of contact. Returns true if a manager was reachable until now. */

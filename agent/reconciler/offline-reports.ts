@@ -12,8 +12,10 @@ import type { TaskRecords } from "./task-records.ts";
 
 export type OfflineReports = {
   /**
-   * Publishes which local tasks can receive traffic, if the node is in offline mode and that list has changed. If the
-   * managers are unreachable but offline mode has not started yet, returns the time at which it will start.
+   * In offline mode, publishes the list of local tasks that can receive traffic, if the list has changed.
+   *
+   * Offline mode starts some time after the managers become unreachable. During that delay, this method returns the
+   * start time. Otherwise it returns undefined.
    */
   publishServing(): UnixMs | undefined;
   /**

@@ -118,7 +118,7 @@ const RETRY_DELAY_MS_MAX = 30_000;
 /** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
 export const PREPARE_WAIT_MS = 30_000;
 
-/** Returns when a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
+/** Returns the earliest time at which a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
 export function retryAtMs(attempt: Pick<Attempt, "count" | "atMs">): UnixMs {
   return attempt.atMs + backOffMs(attempt.count - 1, RETRY_DELAY_MS, RETRY_DELAY_MS_MAX);
 }

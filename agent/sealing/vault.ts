@@ -184,7 +184,7 @@ export function openByKeys(keys: readonly DataKey[], context: string, sealed: st
   if (!with_) {
     throw new ClusterError(
       "unavailable",
-      `Failed to decrypt data (context "${context}"): this manager does not have data key ${id} yet and is requesting it from the other managers`,
+      `Failed to decrypt "${context}": this manager does not have data key ${id} yet. It is requesting the key from the other managers; try again shortly`,
       { retry: "later" },
     );
   }

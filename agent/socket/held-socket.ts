@@ -39,7 +39,7 @@ export function outliveAgent(
     if (isReleased) return;
     log.warn(
       { why: String(why) },
-      "The process that keeps shoal's API socket open while the agent is down exited; restarting it",
+      "Restarting a helper process that exited. It keeps shoal's API socket open while the agent is down",
     );
     setTimeout(start, RESTART_MS);
   };

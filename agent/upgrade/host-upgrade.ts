@@ -225,6 +225,6 @@ async function requireCompatible(path: string, level: number): Promise<void> {
   const version = await readBinaryVersion(path);
   if (version.level >= level) return;
   throw refuse(
-    `shoal ${version.version} supports feature level ${version.level}, but the cluster is already at level ${level}`,
+    `shoal ${version.version} is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
   );
 }

@@ -5,9 +5,9 @@ const RENEW_FROM = 0.5;
 const RENEW_UNTIL = 0.8;
 
 /**
- * Returns when a node should renew its certificate: at a random point between 50% and 80% of its lifetime. Nodes that
- * joined together then renew at different times, and 20% remains for retries. `unitRandom` is in [0, 1). A result in
- * the past means that renewal is due now.
+ * Returns the time at which a node should renew its certificate: a random point between 50% and 80% of its lifetime.
+ * Nodes that joined together then renew at different times, and 20% remains for retries. `unitRandom` is in [0, 1). A
+ * result in the past means that renewal is due now.
  *
  * Source: SwarmKit ca/renewer.go, calculateRandomExpiry.
  */

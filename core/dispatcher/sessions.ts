@@ -251,8 +251,10 @@ export function hasSession(
 }
 
 /**
- * Closes a session if it has timed out, or if its node was removed or marked down. Also starts the grace period for new
- * nodes. If `changed` is given, only the nodes in it are checked.
+ * Closes and returns the sessions that have timed out, or whose node was removed or marked down. Also starts the
+ * timeout of each new node, so that the node has time to connect.
+ *
+ * Checks only the nodes in `changed`, or all nodes if `changed` is undefined.
  */
 export function expireSessions(
   sessions: Sessions,

@@ -450,7 +450,8 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
       if (inFlight.size > 0) return;
       if (isOwn) {
         cancelTimeout?.();
-        // Skip the debounce, so that follow-up steps (such as allocation after creation) run immediately.
+        // If the proposals changed nothing, retry later. Otherwise run the control loops again at once, so that the
+        // next step (such as allocation after creation) is not delayed. After too many consecutive runs, slow down.
         if (!isDirty) planIn(PLAN_RETRY_MS);
         else planIn(roundCount < PLAN_ROUNDS_UNDELAYED_MAX ? 0 : PLAN_DELAY_MS_MAX);
       } else if (hasChanges) {

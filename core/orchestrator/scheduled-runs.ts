@@ -47,7 +47,7 @@ export const planScheduledRuns: Planner = (input) => {
   return closeDraft(draft);
 };
 
-/** Returns when the next run is due, or undefined if the service is not a cron job. */
+/** Returns the time of the next run, or undefined if the service is not a cron job. */
 export function nextRunAtMs(
   view: ClusterView,
   service: Service,
@@ -65,8 +65,8 @@ export function nextRunAtMs(
 }
 
 /**
- * Returns when the task was last active. For a dead task this is its exit time, not the time at which the exit was
- * reported, which may be much later.
+ * Returns the time at which the task was last active. For a dead task this is its exit time. The exit may have been
+ * reported much later.
  */
 function lastRanAtMs({ status, updatedAtMs }: Task): UnixMs {
   if (!isTaskDead(status.state)) return updatedAtMs;

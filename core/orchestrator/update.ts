@@ -516,7 +516,7 @@ function planDeadline(
   return true;
 }
 
-/** Returns when the task last made progress. A changed error message on an unscheduled task does not count. */
+/** Returns the time of the task's last progress. A changed error message on an unscheduled task does not count. */
 function movedAtMs(view: ClusterView, task: Task): UnixMs {
   if (!taskStateAtLeast(task.status.state, "assigned")) return task.createdAtMs;
   const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);

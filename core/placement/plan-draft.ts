@@ -71,8 +71,8 @@ export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
 }
 
 /**
- * Returns when a wait that began at `sinceMs` ends. If `sinceMs` is more than `waitMs` in the future, the clock must
- * have been set back, so the wait ends now.
+ * Returns the end time of a wait, normally `sinceMs + waitMs`. If the start time `sinceMs` is more than `waitMs` in the
+ * future, the clock was set back. In that case, returns the current time.
  */
 export function endOfWait(
   { nowMs }: Pick<PlanDraft, "nowMs">,

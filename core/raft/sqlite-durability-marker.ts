@@ -45,8 +45,8 @@ export function openDurabilityMarker(path: string): DurabilityMarker {
       try {
         writeSync(file, bytes, 0, BYTES, 0);
       } catch (error) {
-        // Ignore a full disk, which can prevent the first write to a new marker file. The batch is durable without the
-        // marker.
+        // The first write to a new marker file can fail if the disk is full. Ignore that error: the batch is already
+        // committed to raft.db, and the marker only helps to detect data loss.
         if (!isOutOfSpace(error)) throw error;
       }
     },

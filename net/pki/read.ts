@@ -68,7 +68,7 @@ export function readCertificate(certificatePem: string): CertificateIdentity {
   if (identity) return identity;
   throw new ClusterError(
     "invalid-argument",
-    `The certificate "${certificate.subject.replaceAll("\n", ", ")}" is not a node certificate: its subject needs CN, O, and OU swarm-manager or swarm-worker`,
+    `The certificate "${certificate.subject.replaceAll("\n", ", ")}" is not a node certificate: expected the subject CN=<node ID>, O=<cluster ID>, OU=<swarm-manager or swarm-worker>`,
   );
 }
 

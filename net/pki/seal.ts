@@ -41,7 +41,7 @@ export function openSealed(key: Uint8Array, context: string, sealed: string): Ui
     // Neither this message nor its cause reveals any of the plaintext.
     throw new ClusterError(
       "internal",
-      `Failed to decrypt data (context "${context}"): it is corrupt, or was encrypted with another key or context`,
+      `Failed to decrypt "${context}": the data is corrupt, or was encrypted with another key or for another purpose`,
       { cause },
     );
   }

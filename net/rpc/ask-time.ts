@@ -42,7 +42,7 @@ export async function askTime(options: {
     if (readCertificate(certificatePem).nodeId !== nodeId) {
       throw new ClusterError(
         "unauthenticated",
-        `The manager at ${addr} issued a certificate for a different node than this one, which requested it`,
+        `Requested a certificate for node ${nodeId}, but the manager at ${addr} returned a certificate for another node`,
       );
     }
     const fromMs = Date.parse(new X509Certificate(certificatePem).validFrom);

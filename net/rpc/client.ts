@@ -178,7 +178,7 @@ export async function fetchRootCa(options: {
     throw new ClusterError(
       "failed-precondition",
       // The message starts with Docker's text and adds the details that Docker omits.
-      `remote CA does not match fingerprint. Expected: ${expected}, but the node at ${addr} presented: ${shown}; use the join token of the cluster that this node belongs to`,
+      `remote CA does not match fingerprint. Expected: ${expected}, but the node at ${addr} presented: ${shown}. The join token does not match the cluster at that address. Check the address, or get a new token with "docker swarm join-token" on a manager of that cluster`,
       { details: { expected, shown } },
     );
   }

@@ -100,7 +100,10 @@ export function visibleEngineEvents(
   return { ...engine, read };
 }
 
-/** Returns the name and labels of the event's container; undefined for any other line. */
+/**
+ * Parses one line of the engine's event stream. For a container event, returns the container's name and labels.
+ * Otherwise returns undefined.
+ */
 function attributesOf(line: Buffer): Labels | undefined {
   try {
     const text = line.subarray(line[0] === RECORD_SEPARATOR ? 1 : 0).toString();

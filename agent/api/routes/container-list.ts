@@ -1,7 +1,10 @@
 /**
- * Lists and inspects containers through the engine, adding what only the cluster knows. The `is-task` filter is
- * converted to a label filter. Overlay network IDs are translated between the cluster's and the engine's, in filters
- * and in responses.
+ * Handles the container list and inspect requests. The Docker Engine serves them, but it knows nothing about the
+ * cluster, so this module translates:
+ *
+ * - The `is-task` filter becomes a label filter.
+ * - An overlay network has one ID in the cluster and another in the engine. Filters are converted to the engine's ID,
+ *   and responses to the cluster's ID.
  */
 import type { Context } from "hono";
 import { z } from "zod";

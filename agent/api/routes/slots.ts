@@ -183,14 +183,18 @@ function refuseUnschedulableMove(
   if (wait) {
     throw new ClusterError(
       "failed-precondition",
-      `${what} now: its next task would be pending (${wait.message}). Use --force to move it anyway`,
+      `${what} now: the new task would have to wait for a dependency (${wait.message}). Try again later, or use --force to move the slot anyway`,
     );
   }
   const all = moveVerdicts(view, service, slot, nowMs);
   const asked = node ? all.filter(({ nodeId }) => nodeId === node.id) : all;
   if (asked.some(({ reasons }) => reasons.length === 0)) return;
   const [nearest] = asked;
-  if (!nearest) throw new ClusterError("failed-precondition", `${what}: no node is available`);
+  if (!nearest)
+    throw new ClusterError(
+      "failed-precondition",
+      `${what}: no node is available. Check the nodes with "docker node ls"`,
+    );
   const { hostname } = nearest;
   const where = node ? `to ${hostname}` : `to any node; the best candidate is ${hostname}`;
   const why = nearest.reasons.map(({ filter, text, fix }) => `${text} (${filter}: ${fix})`);

@@ -129,8 +129,8 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
 }
 
 /**
- * Rejects an upgrade request that the API proxy (../remote) should have forwarded to another node. The proxy fails to
- * forward only if this node is not a manager or is not ready yet.
+ * Rejects a request to upgrade another node. Normally the API proxy (../remote) forwards such a request to that node.
+ * The request reaches this handler only if the local node is not a manager or is not ready yet.
  */
 async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
   await ports.read((view) => view.index);

@@ -53,7 +53,7 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
     throw invalid(`a certificate for ${hosts.length} hosts`, `specify at most ${HOSTS_MAX} hosts`);
   const badHost = hosts.find((host) => !NAME.test(host) && isIP(host) === 0);
   if (badHost !== undefined)
-    throw invalid(`a certificate with --host "${badHost}"`, "give host names and IP addresses");
+    throw invalid(`a certificate with --host "${badHost}"`, "use a host name or an IP address");
   if (flags.client !== undefined && !NAME.test(flags.client)) {
     throw invalid(
       `a certificate with --client "${flags.client}"`,
@@ -132,7 +132,10 @@ function refuseStacks(stacks: readonly string[], access: Access): void {
     );
   const bad = stacks.find((stack) => !STACK_NAME.test(stack));
   if (bad !== undefined)
-    throw invalid(`a certificate with --stack "${bad}"`, "give a valid stack name");
+    throw invalid(
+      `a certificate with --stack "${bad}"`,
+      "a stack name has 1 to 63 letters, digits, dots, dashes or underscores, and starts with a letter or digit",
+    );
 }
 
 async function authorityOf(dir: string, nowMs: number): Promise<CertificateAuthority> {

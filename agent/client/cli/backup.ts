@@ -76,7 +76,7 @@ export function readPassphrase(path: string | undefined): string | undefined {
   if (line === "") {
     throw new ClusterError(
       "invalid-argument",
-      `Cannot use ${path} as the passphrase file: its first line is empty`,
+      `Cannot use ${path} as the passphrase file: its first line is empty. Put the passphrase on the first line`,
     );
   }
   return line;

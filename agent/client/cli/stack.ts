@@ -134,8 +134,9 @@ async function send<T>(
 /**
  * Returns the images that a rollback may deploy, so that their registry credentials can be looked up.
  *
- * Without `revision`, the manager rolls back to the newest revision whose specs or image digests differ from the
- * current ones. The result therefore covers the current specs and the newest specs that differ from them.
+ * Without `revision`, the manager chooses the target. It may choose a revision that differs from the current one only
+ * in its image digests. So this function returns the images of every revision from the current one back to the first
+ * one with different specs.
  */
 async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
   const numbers = revision

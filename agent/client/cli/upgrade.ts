@@ -124,7 +124,7 @@ async function checkBinaryLocally(
   });
   if (version && version.level < level) {
     refuse(
-      `it supports feature level ${version.level}, but the cluster is already at level ${level}`,
+      `it is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
     );
   }
 }

@@ -197,8 +197,8 @@ export function startAttachments(options: {
       if (type !== "complete") return;
       const ids = new Set([...held.values()].map(({ id }) => id));
       for (const [id, { coming }] of lives) if (!ids.has(id) && coming === 0) lives.delete(id);
-      // A complete list of assignments arrives after a restart, so check which network attachments still have a
-      // container.
+      // The complete list arrives after this agent restarts. Containers may have been removed while the agent was down,
+      // so look for unused addresses to release.
       checkSoon();
     },
     stop: () => {

@@ -60,7 +60,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   const completeTimer = setTimeout(
     () =>
       end({
-        reason: `the complete assignment set did not arrive within ${COMPLETE_TIMEOUT_MS} ms`,
+        reason: `the leader did not send this node's tasks and settings within ${COMPLETE_TIMEOUT_MS} ms`,
       }),
     OPEN_TIMEOUT_MS + COMPLETE_TIMEOUT_MS,
   );

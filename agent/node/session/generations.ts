@@ -53,12 +53,12 @@ export function followGenerations(options: {
     step: (step) => {
       const update = options.unpack(step);
       if (!update) {
-        onGap("a cluster-wide assignment update from the leader could not be decoded");
+        onGap("failed to decode a cluster update from the leader");
         return;
       }
       const message = holding.step(update, generation + 1);
       if (message === "gap") {
-        onGap("a cluster-wide assignment update from the leader was missed");
+        onGap("missed a cluster update from the leader");
         return;
       }
       generation += 1;
@@ -72,7 +72,7 @@ export function followGenerations(options: {
         behind = { generation, sinceMs: performance.now() };
       else if (performance.now() - behind.sinceMs >= LOST_AFTER_MS) {
         onGap(
-          `the leader sent assignment message ${generation + 1}, but it did not arrive within ${LOST_AFTER_MS} ms`,
+          `the leader sent update ${generation + 1}, but it did not arrive within ${LOST_AFTER_MS} ms`,
         );
       }
     },

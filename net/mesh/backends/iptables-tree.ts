@@ -119,7 +119,10 @@ export function growAddressTree(
   return growTree(chains, root, addressKind(family, flag), addressEntries(family, entries));
 }
 
-/** Like `growAddressTree`, for the ports of one protocol. */
+/**
+ * Builds a tree of iptables chains that selects rules by port, for one protocol. Returns the rules of the chain `root`,
+ * and adds the child chains to `chains`.
+ */
 export function growPortTree(
   chains: Map<string, string[]>,
   root: string,

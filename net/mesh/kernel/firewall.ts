@@ -78,7 +78,10 @@ export function natTunnelRule(dataPathPort: number): string {
   return acceptUdp(natTunnelPort(dataPathPort));
 }
 
-/** Exempts packets from the VXLAN devices from Docker's raw rules (see `planRaw`). Shoal's own chains filter them. */
+/**
+ * The rule that accepts packets from shoal's VXLAN devices in the raw table. Without it, Docker's rules in that table
+ * would drop the packets (see `planRaw`). Shoal's own chains still filter them later.
+ */
 const ACCEPT_TUNNELS = `-i ${MESH_DEVICE_PREFIX}+ -j ACCEPT`;
 
 /**

@@ -411,9 +411,9 @@ function inboundChains(plan: FilterPlan): string[] {
       `${ip} daddr ${words.loopback} drop`,
       // Anti-spoofing: a container may only use source addresses from its own network.
       `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${words.nft.unsourced} drop`,
-      // Give each node that forwards external clients its own conntrack zone. The zone applies only to the original
-      // direction. Without zones, a client could reach one task through two nodes from the same source port, and the
-      // two conntrack entries would collide.
+      // An external client can reach the same task through two nodes, using the same source port. The two connections
+      // would then have identical conntrack entries. To keep them apart, use one conntrack zone per forwarding node.
+      // The zone applies only to packets from the client (the original direction).
       `iifname ${mesh} ${ip} saddr != @pools ct original zone set ether saddr map @mac2zone`,
     ]),
     // Use a priority that runs after the mangle rules of other software, because those rules may overwrite the packet

@@ -91,11 +91,9 @@ export type FamilyState = {
    */
   claims: Map<string, number>;
   tasksOf: Map<string, PlannedTask[]>;
-  /**
-   * The routes to remote tasks, grouped by task key. If an address is claimed more than once, its route is in
-   * `contestedRoutes` instead.
-   */
+  /** The routes to tasks on other nodes, by task key. Excludes tasks that have an address conflict. */
   routes: Runs<MeshRoute>;
+  /** The routes to tasks that have an address conflict (see `claims`). */
   contestedRoutes: MeshRoute[];
   /** Routes to virtual IPs, sorted. */
   serviceRoutes: MeshRoute[];
@@ -331,8 +329,8 @@ function moveServiceClaims(
 }
 
 /**
- * Returns a copy of `list` in which each entry of `changed` replaces the matching virtual IP. An entry without a match
- * is not added, because a conflict excluded it from the list earlier.
+ * Returns a copy of `list`, updated with the virtual IPs in `changed`. Skips a virtual IP that is not in `list`: it was
+ * left out because it conflicts with another entry, and it must stay out.
  */
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();

@@ -271,6 +271,6 @@ test("an object that cannot be decrypted is reported and does not block the othe
   const told: string[] = [];
   const plan = () => planReseal(rows, vaultOf(0), (error) => void told.push(error.message), 2);
   for (let actions = plan(); actions.length > 0; actions = plan()) apply(actions);
-  expect(told.at(-1)).toContain('Failed to decrypt data (context "secret broken');
+  expect(told.at(-1)).toContain('Failed to decrypt "secret broken');
   expect(failuresOf(rows, vaultOf(0))).toHaveLength(1);
 });

@@ -185,7 +185,7 @@ describe("a manager's files", () => {
     const locked = textOf(lockPath());
     fs.writeFileSync(lockPath(), before);
     expect(() => loadPki(dir, openLock(dir).files)).toThrow("Cannot load");
-    expect(() => openVault(dir, openLock(dir).files)).toThrow("is not in");
+    expect(() => openVault(dir, openLock(dir).files)).toThrow("is missing from");
     fs.writeFileSync(lockPath(), locked);
     const waiting = start();
     expect(waiting.vault.keys()).toEqual([]);

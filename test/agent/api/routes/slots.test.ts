@@ -111,7 +111,9 @@ test("a slot does not move while its next task would wait for a dependency, unle
   const refused = await move("late/slots/1", { Node: NODE_ID });
   expect([refused.status, refused.text]).toEqual([
     400,
-    expect.stringContaining("slot 1 of late cannot move now: its next task would be pending ("),
+    expect.stringContaining(
+      "slot 1 of late cannot move now: the new task would have to wait for a dependency (",
+    ),
   ]);
   expect((await move("late/slots/1", { Node: NODE_ID, Force: true })).status).toBe(200);
 });
