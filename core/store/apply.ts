@@ -132,13 +132,12 @@ export function apply(rows: RowStore, proposal: Proposal, index: RaftIndex): App
 
 /** Validates the shape of a decoded proposal. Returns the problem, or undefined if the proposal can be applied. */
 function proposalProblem(proposal: Partial<Proposal> | null): string | undefined {
-  if (typeof proposal !== "object" || proposal === null)
-    return "Invalid proposal: it must be an object";
-  if (typeof proposal.id !== "string") return "Invalid proposal: id must be a string";
-  if (!Number.isFinite(proposal.atMs)) return "Invalid proposal: atMs must be a finite number";
+  if (typeof proposal !== "object" || proposal === null) return "A proposal is an object";
+  if (typeof proposal.id !== "string") return "A proposal has a text as id";
+  if (!Number.isFinite(proposal.atMs)) return "A proposal has a time";
   if (proposal.mode !== "all" && proposal.mode !== "each")
-    return 'Invalid proposal: mode must be "all" or "each"';
-  if (!Array.isArray(proposal.actions)) return "Invalid proposal: actions must be an array";
+    return "A proposal's mode is all or each";
+  if (!Array.isArray(proposal.actions)) return "A proposal has a list of actions";
   return undefined;
 }
 
@@ -185,26 +184,24 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
     // Rejecting the action is safe, because every manager hits the same error before changing any state (see
     // RowStore.put).
     if (error instanceof AssertionError) throw error;
-    return invalid(`Invalid action: its object is malformed: ${String(error)}`);
+    return invalid(`Cannot read the action's object: ${String(error)}`);
   }
 }
 
 function actionProblem(action: Partial<StoreAction> | null): string | undefined {
-  if (typeof action !== "object" || action === null) return "Invalid action: it must be an object";
+  if (typeof action !== "object" || action === null) return "An action is an object";
   const { type } = action;
   if (type !== "create" && type !== "update" && type !== "remove" && type !== "task-status") {
     return `Unknown action "${String(type)}"`;
   }
   const hasTable = "table" in action && Object.hasOwn(REQUIRED_FIELDS, action.table ?? "");
-  if (type !== "task-status" && !hasTable)
-    return `Invalid "${type}" action: the table is missing or unknown`;
+  if (type !== "task-status" && !hasTable) return `Action "${type}" names no table`;
   const target: unknown =
     action.type === "create" ? action.object : "id" in action ? action : undefined;
   if (typeof target !== "object" || target === null || !("id" in target)) {
-    return `Invalid "${type}" action: the target object is missing or has no ID`;
+    return `Action "${type}" names no object`;
   }
-  if (typeof target.id !== "string" || target.id === "")
-    return `Invalid "${type}" action: the ID must be a non-empty string`;
+  if (typeof target.id !== "string" || target.id === "") return `Action "${type}" has no id`;
   return undefined;
 }
 

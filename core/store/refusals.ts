@@ -63,8 +63,8 @@ export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefine
   if ((to > from && !isEnded) || (to === from && status.atMs >= task.status.atMs)) return undefined;
   const message =
     to === from
-      ? `Cannot update task ${task.id}: a newer report of the state "${status.state}" is already stored`
-      : `Cannot change the state of task ${task.id} from "${task.status.state}" to "${status.state}": ${to > from ? "the task has already terminated" : "states only move forward"}`;
+      ? `Cannot update task ${task.id}: a newer report of "${status.state}" is known`
+      : `Cannot move task ${task.id} from "${task.status.state}" ${to > from ? "on" : "back"} to "${status.state}"`;
   return { code: "failed-precondition", message };
 }
 
@@ -77,7 +77,7 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
   }
   // The node ID is stored in a column of state.db that accepts only strings.
   if (next.nodeId !== undefined && typeof next.nodeId !== "string") {
-    return invalid(`Invalid task ${next.id}: nodeId must be a string`);
+    return invalid(`Node of task ${next.id} is not a text`);
   }
   if (!before) {
     if (rows.get("service", next.serviceId)) return undefined;
@@ -91,13 +91,13 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
   if (TASK_STATE_ORDER[next.desiredState] < TASK_STATE_ORDER[before.desiredState]) {
     return {
       code: "failed-precondition",
-      message: `Cannot change the desired state of task ${next.id} from "${before.desiredState}" to "${next.desiredState}": states only move forward`,
+      message: `Cannot move desired state of task ${next.id} back from "${before.desiredState}" to "${next.desiredState}"`,
     };
   }
   if (before.nodeId !== undefined && before.nodeId !== next.nodeId) {
     return {
       code: "failed-precondition",
-      message: `Cannot move task ${next.id} from node ${before.nodeId}: an assigned task cannot change nodes`,
+      message: `Cannot move task ${next.id} from node ${before.nodeId}: a task keeps its node`,
     };
   }
   if (before.serviceId !== next.serviceId) {

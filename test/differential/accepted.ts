@@ -591,7 +591,7 @@ export const ACCEPTED: readonly AcceptedDifference[] = [
     reason: "The error for a configuration network that a node lacks says how to create it",
     name: /a service without the configuration/,
     stock: /^Rejected <ago> "configuration network "l5-none" does not exist"$/,
-    shoal: /"configuration network "l5-none" does not exist on this node: create it here with/,
+    shoal: /"configuration network "l5-none" does not exist on this node: create it with/,
   },
   {
     reason: "A static address on a network with a local driver is applied; Swarm drops it",

@@ -52,7 +52,11 @@ describe("decideBootstrap()", () => {
       "no manager of an existing cluster responds",
     ],
     ["a name leads to another host", [says("b1"), says("b2", { self: "h3" })], "itself as h3"],
-    ["a name leads to who knows whom", [says("b1"), stranger], "has not found itself"],
+    [
+      "a name leads to who knows whom",
+      [says("b1"), stranger],
+      "has not yet identified its own entry",
+    ],
     [
       "a member gives no token",
       [says("b1"), says("b2", { state: "member" })],

@@ -433,13 +433,13 @@ describe("apply()", () => {
       "a report that moves back",
       [report(taskStatus("starting"))],
       "failed-precondition",
-      'Cannot change the state of task t1 from "running" to "starting": states only move forward',
+      'Cannot move task t1 from "running" back to "starting"',
     ],
     [
       "an older report of the same state",
       [report(taskStatus("running", { atMs: 1 }))],
       "failed-precondition",
-      /a newer report of the state "running" is already stored$/,
+      /a newer report of "running" is known$/,
     ],
     ["a report of a missing task", [report(taskStatus("failed"), "n1", "x")], "not-found", /x/],
     [
@@ -452,7 +452,7 @@ describe("apply()", () => {
       "a status that moves back",
       [update("task", "t1", { status: taskStatus("pending") })],
       "failed-precondition",
-      /to "pending": states only move forward$/,
+      /back to "pending"$/,
     ],
     [
       "a desired state that moves back",
@@ -461,13 +461,13 @@ describe("apply()", () => {
         update("task", "t1", { desiredState: "running" }),
       ],
       "failed-precondition",
-      /from "shutdown" to "running": states only move forward$/,
+      /back from "shutdown" to "running"$/,
     ],
     [
       "a move of a task to another node",
       [update("task", "t1", { nodeId: "n2" })],
       "failed-precondition",
-      /an assigned task cannot change nodes$/,
+      /a task keeps its node$/,
     ],
     [
       "an object without its spec",
@@ -492,7 +492,7 @@ describe("apply()", () => {
       "a node that is no text",
       [update("task", "t1", { nodeId: {} })],
       "invalid-argument",
-      /nodeId must be a string/,
+      /not a text/,
     ],
     ["a status that is null", [report(null as unknown as object)], "invalid-argument", /./],
   ];
