@@ -34,10 +34,10 @@ async function findCommit(commit: string): Promise<{ name: string } | { problem:
     };
   }
   const isShallow = shallow.stdout.trim() === "true";
-  const cure = isShallow
+  const hint = isShallow
     ? "the clone is shallow: run git fetch --unshallow"
     : "choose a commit from git log --oneline";
-  return { problem: `commit ${commit} is not in this clone; ${cure}` };
+  return { problem: `commit ${commit} is not in this clone; ${hint}` };
 }
 
 /**

@@ -88,12 +88,12 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
       ),
     );
   } else {
-    const mended =
+    const repaired =
       repairs === "" ? "no repairs were needed" : `repairs since the agent started: ${repairs}`;
     const hiding = self.hidesClients
       ? "; tasks on other nodes see this host's address instead of the client's, because only the first 4,095 nodes preserve client addresses"
       : "";
-    findings.push(ok("mesh", "data path", `${mesh.backend}, ${mended}${hiding}`));
+    findings.push(ok("mesh", "data path", `${mesh.backend}, ${repaired}${hiding}`));
   }
   if (self && devices && !devices.underlay) {
     findings.push(

@@ -58,7 +58,7 @@ export type SiteImagesDeps = {
   /** The TCP port on which hosts serve layers to each other. @default LAYER_PORT */
   port?: number;
   /** How long to retry an unresponsive host. @default HOST_RETRY_TIMEOUT_MS (site-layers.ts) */
-  patienceMs?: number;
+  hostRetryTimeoutMs?: number;
 };
 
 /** How long to wait for the manifest before leaving the pull to the engine. */
@@ -87,7 +87,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
     hosts: () => others,
     own: downloads.part,
     port,
-    patienceMs: ports.patienceMs,
+    hostRetryTimeoutMs: ports.hostRetryTimeoutMs,
   });
   const server = createServer({ ...ports, port, part: downloads.part, hosts: () => others });
   let seedCount = 0;

@@ -57,9 +57,9 @@ export function createSiteLayers(ports: {
   own(wish: LayerRequest): Promise<LayerPart>;
   port: number;
   /** How long to retry an unresponsive host. @default HOST_RETRY_TIMEOUT_MS */
-  patienceMs?: number | undefined;
+  hostRetryTimeoutMs?: number | undefined;
 }): SiteLayers {
-  const { patienceMs = HOST_RETRY_TIMEOUT_MS } = ports;
+  const { hostRetryTimeoutMs = HOST_RETRY_TIMEOUT_MS } = ports;
   const connections = new Map<string, Promise<RpcConnection>>();
   const awayUntilMs = new Map<string, number>();
 
@@ -96,7 +96,7 @@ export function createSiteLayers(ports: {
     wish: LayerRequest,
     signal: AbortSignal,
   ): Promise<LayerPart> => {
-    const endMs = performance.now() + patienceMs;
+    const endMs = performance.now() + hostRetryTimeoutMs;
     for (;;) {
       try {
         return await ask(host, wish);

@@ -39,12 +39,12 @@ type ProbeTarget = z.infer<typeof probeTargetSchema>;
 export async function probeJoiner(
   joiner: RpcConnection,
   requireLeader: () => void,
-  patience = PROBE_TIMEOUTS,
+  timeouts = PROBE_TIMEOUTS,
 ): Promise<void> {
-  const place = await requestListener(joiner, patience.withinMs);
+  const place = await requestListener(joiner, timeouts.withinMs);
   if (!place) return;
   requireLeader();
-  const trouble = await dialUntilToken(place, patience);
+  const trouble = await dialUntilToken(place, timeouts);
   if (trouble !== undefined) throw unreachableJoinerError(place, joiner.peer.address, trouble);
 }
 
@@ -74,7 +74,7 @@ async function requestListener(
  */
 async function dialUntilToken(
   { addr, word }: ProbeTarget,
-  patience: ProbeTimeouts,
+  timeouts: ProbeTimeouts,
 ): Promise<string | undefined> {
   const { host, port } = splitAddress(addr);
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
@@ -96,8 +96,8 @@ async function dialUntilToken(
     });
   };
   dial();
-  const again = setInterval(dial, patience.againMs);
-  const end = setTimeout(() => resolve(trouble), patience.withinMs);
+  const again = setInterval(dial, timeouts.againMs);
+  const end = setTimeout(() => resolve(trouble), timeouts.withinMs);
   try {
     return await promise;
   } finally {
@@ -117,11 +117,11 @@ function unreachableJoinerError(
     ? `it is behind NAT (its own address is ${dialsFrom}, others see ${seen}), and the managers`
     : "the managers";
   const { port } = splitAddress(addr);
-  const cure = isTranslated
+  const hint = isTranslated
     ? `forward ${port}/tcp to this host and join with --advertise-addr ${seen} --data-path-addr ${dialsFrom}`
     : `open ${port}/tcp to this host and check that the managers can reach its --advertise-addr`;
   return new ClusterError(
     "failed-precondition",
-    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${trouble}). Join as a worker, with the token from "docker swarm join-token worker", or ${cure}`,
+    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${trouble}). Join as a worker, with the token from "docker swarm join-token worker", or ${hint}`,
   );
 }

@@ -99,7 +99,7 @@ export function createEngineLink(options: {
     return isChanged;
   };
   /** Refreshes the node's description, and reports it if the engine version, drivers, labels or host have changed. */
-  const describeAnew = async () => {
+  const refreshDescription = async () => {
     isDescriptionDue = false;
     describedAtMs = nowMs();
     const info = await docker.info();
@@ -133,7 +133,7 @@ export function createEngineLink(options: {
       },
     });
     try {
-      await describeAnew();
+      await refreshDescription();
     } catch (error) {
       opened.close();
       throw error;
@@ -178,7 +178,7 @@ export function createEngineLink(options: {
         return true;
       }
       if (Math.abs(nowMs() - describedAtMs) >= DESCRIBE_PERIOD_MS) isDescriptionDue = true;
-      if (isDescriptionDue) await describeAnew();
+      if (isDescriptionDue) await refreshDescription();
       return false;
     },
     platform: () => platform,

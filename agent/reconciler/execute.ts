@@ -218,20 +218,20 @@ async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string 
  */
 async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
   const { Name, DriverOpts: asked = {} } = volume;
-  const cure = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
+  const hint = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
   let there: Record<string, string>;
   try {
     there = await docker.createVolume(volume);
   } catch (error) {
     // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
     if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
-    throw new ClusterError("docker", `${error.message}: ${cure}`);
+    throw new ClusterError("docker", `${error.message}: ${hint}`);
   }
   if (Object.keys(asked).length === 0) return undefined;
   const keys = new Set([...Object.keys(asked), ...Object.keys(there)]);
   const others = [...keys].filter((key) => asked[key] !== there[key]).sort();
   if (others.length === 0) return undefined;
-  return `existing volume ${Name} is used unchanged, although its driver options (${others.join(", ")}) differ from the service's; ${cure}`;
+  return `existing volume ${Name} is used unchanged, although its driver options (${others.join(", ")}) differ from the service's; ${hint}`;
 }
 
 /** Connects the container to its remaining networks. `connected` lists the networks that it is already on. */

@@ -39,11 +39,11 @@ export function servingUntilPrepared(
   if (!canPrepareSuccessor(draft, service)) return undefined;
   const { Image, EngineOptions } = service.spec.TaskTemplate.ContainerSpec;
   // With this pull policy, the same tag may resolve to a new image.
-  const isPulledAnew = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
+  const isAlwaysPulled = EngineOptions?.PullPolicy === "always" && !Image.includes("@");
   return outdated.find(
     ({ status, nodeId = "", spec }) =>
       status.state === "running" &&
-      (isPulledAnew || spec.ContainerSpec.Image !== Image) &&
+      (isAlwaysPulled || spec.ContainerSpec.Image !== Image) &&
       mayServe(draft.view.node(nodeId)),
   );
 }

@@ -88,12 +88,12 @@ export function requireLevel(view: ClusterView, level: number, what: string): vo
   const known = clusterLevel(view);
   if (known >= level) return;
   const old = oldManagers(view, level);
-  const cure =
+  const hint =
     old.length > 0
       ? `install this version of shoal on ${old.join(", ")}, or remove managers that are permanently offline; the level then rises automatically`
       : "all managers are up to date, and the level will rise automatically within a minute";
   throw new ClusterError(
     "failed-precondition",
-    `Cannot use ${what} yet: it needs feature level ${level}, the cluster has level ${known}: ${cure}`,
+    `Cannot use ${what} yet: it needs feature level ${level}, the cluster has level ${known}: ${hint}`,
   );
 }

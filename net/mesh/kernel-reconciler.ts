@@ -85,13 +85,13 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
       const encrypted = await encryption.begin(plan.encryption, before, true);
       const found = await routing.observe(plan.ipv6 !== undefined);
       applied = undefined;
-      const mended = await applyRouting(plan, found, async () => {
-        Object.assign(counts, await backend.current().mend());
+      const repaired = await applyRouting(plan, found, async () => {
+        Object.assign(counts, await backend.current().repair());
       });
-      Object.assign(counts, mended);
+      Object.assign(counts, repaired);
       addCounts(counts, encrypted.counts);
-      counts.iptables = await firewall.mend(plan, before);
-      const isLinkNew = mended.link || encrypted.isLinkNew;
+      counts.iptables = await firewall.repair(plan, before);
+      const isLinkNew = repaired.link || encrypted.isLinkNew;
       const interfaces = isLinkNew ? await routing.interfaces() : before;
       counts.sysctl = await routing.repairSysctls(plan, interfaces);
       counts.hairpin = await routing.repairPorts();
@@ -128,7 +128,7 @@ function createFirewallReconciler({
   /** The interface indexes of the bridges that existed at the last check. */
   let knownBridges = new Set<number>();
   let bridgeSeenMs = Number.NEGATIVE_INFINITY;
-  const mend = ({ filter, ipv6, passage }: MeshPlan) =>
+  const writeRules = ({ filter, ipv6, passage }: MeshPlan) =>
     routing.repairFirewall(filter.dataPathPort, backend.current().inputRules, ipv6 !== undefined, [
       ...encryptionInputRules(filter.encryptedPort),
       ...(isAlone() ? [PEER_DISCOVERY_RULE] : []),
@@ -148,7 +148,7 @@ function createFirewallReconciler({
         made?.hasIpv6 === wanted.hasIpv6 &&
         made.isAlone === wanted.isAlone &&
         made.isHeard === wanted.isHeard;
-      if (!isAsMade || isEncryptionNew) await mend(plan);
+      if (!isAsMade || isEncryptionNew) await writeRules(plan);
       if (!made) knownBridges = new Set(bridgesOf(interfaces));
       made = wanted;
     },
@@ -156,8 +156,8 @@ function createFirewallReconciler({
      * Repairs the firewall's accept rules and returns the number of repairs. Repairs made shortly after a bridge was
      * created are not counted, because Docker normally reorders the rules then.
      */
-    mend: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
-      const count = await mend(plan);
+    repair: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
+      const count = await writeRules(plan);
       // If rules needed repair, read the interfaces again: Docker may have started creating a network since
       // `interfaces` was read.
       const bridges = bridgesOf(count > 0 ? await routing.interfaces() : interfaces);

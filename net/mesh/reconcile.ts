@@ -130,7 +130,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     const balanced = names.waiting();
     try {
       if (!plan) return;
-      tellPassage(plan);
+      notifyNatTunnel(plan);
       interfaces = await kernel.apply(plan, interfaces);
       staleFlows.served(plan, interfaces);
       report.roundCompleted(backend.current().problem(), plan.conflicts);
@@ -144,10 +144,10 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     reportApplied(mark);
   };
 
-  let toldPassage: NatTunnelPlan | undefined;
-  const tellPassage = ({ passage }: MeshPlan) => {
-    if (Bun.deepEquals(passage, toldPassage)) return;
-    toldPassage = passage;
+  let sentNatTunnelPlan: NatTunnelPlan | undefined;
+  const notifyNatTunnel = ({ passage }: MeshPlan) => {
+    if (Bun.deepEquals(passage, sentNatTunnelPlan)) return;
+    sentNatTunnelPlan = passage;
     notify({ type: "passage", ...(passage ? { plan: passage } : {}) });
   };
 

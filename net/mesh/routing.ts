@@ -89,7 +89,7 @@ export function kernelRouting(run: RunCommand): Routing {
 
   /** True if accept rules were added to ip6tables. They must be removed when the last IPv6 network is deleted. */
   let hasFirewall6 = false;
-  const mendFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
+  const repairFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
     if (!isWanted && !hasFirewall6) return 0;
     const count = await editSharedChains(run, {
       tool: "ip6tables",
@@ -103,10 +103,10 @@ export function kernelRouting(run: RunCommand): Routing {
     return count;
   };
 
-  const mendFilter = (plan: SharedChainsEdit["plan"]) =>
+  const repairFilter = (plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool: "iptables", table: "filter", plan });
   /** Edits the raw table. A missing table is not an error, because there are then no Docker rules in it to bypass. */
-  const mendRaw = (tool: SharedChainsEdit["tool"], plan: SharedChainsEdit["plan"]) =>
+  const repairRaw = (tool: SharedChainsEdit["tool"], plan: SharedChainsEdit["plan"]) =>
     editSharedChains(run, { tool, table: "raw", plan, isOptional: true });
 
   const wipe6 = async () => {
@@ -119,8 +119,8 @@ export function kernelRouting(run: RunCommand): Routing {
     lines.push(...[...proxies.keys()].map((line) => `neigh del proxy ${line}`));
     await batch("ip -6", lines, true);
     hasFirewall6 = true;
-    await mendFirewall6([], false);
-    await mendRaw("ip6tables", planRawRemoval);
+    await repairFirewall6([], false);
+    await repairRaw("ip6tables", planRawRemoval);
   };
 
   return {
@@ -209,10 +209,12 @@ export function kernelRouting(run: RunCommand): Routing {
     },
     repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
       const accepts = [...backendRules, ...rules4];
-      const repairs4 = await mendFilter((listing) => planFirewall(listing, dataPathPort, accepts));
-      const repairs = repairs4 + (await mendFirewall6(backendRules, hasIpv6));
-      const raw6 = hasIpv6 ? await mendRaw("ip6tables", planRaw) : 0;
-      return repairs + (await mendRaw("iptables", planRaw)) + raw6;
+      const repairs4 = await repairFilter((listing) =>
+        planFirewall(listing, dataPathPort, accepts),
+      );
+      const repairs = repairs4 + (await repairFirewall6(backendRules, hasIpv6));
+      const raw6 = hasIpv6 ? await repairRaw("ip6tables", planRaw) : 0;
+      return repairs + (await repairRaw("iptables", planRaw)) + raw6;
     },
     wipe: async (dataPathPort) => {
       const rules = parseRules(await read(["ip", "-j", "-4", "rule", "show"]));
@@ -222,8 +224,8 @@ export function kernelRouting(run: RunCommand): Routing {
       lines.push(`link del ${NAT_TUNNEL_DEVICE}`);
       await batch("ip", lines, true);
       await wipe6();
-      await mendFilter((listing) => planFirewallRemoval(listing, dataPathPort));
-      await mendRaw("iptables", planRawRemoval);
+      await repairFilter((listing) => planFirewallRemoval(listing, dataPathPort));
+      await repairRaw("iptables", planRawRemoval);
       settled.clear();
     },
   };

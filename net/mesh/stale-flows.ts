@@ -59,7 +59,7 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
    * Pending conntrack queries that find stale UDP flows to delete. These flows started while the NAT rules were
    * missing. The list is replaced each time the rules are repaired.
    */
-  let afterMend: FlowQuery[] = [];
+  let afterRepair: FlowQuery[] = [];
   /**
    * Pending conntrack queries for ports that were unpublished or moved to another service. `wayTo` classifies a flow's
    * destination: `task` is a reachable task, `lost` is an unreachable task, and `others` is anything else.
@@ -80,8 +80,8 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
   const forget = async () => {
     const now = new Map(toForget);
     toForget.clear();
-    const wanted = [...reopened.splice(0), ...afterMend];
-    afterMend = [];
+    const wanted = [...reopened.splice(0), ...afterRepair];
+    afterRepair = [];
     const found = await flows.find(new Set(now.keys()));
     const isDue = (flow: Flow) => flow.isOver || now.get(flowSource(flow)) === "all";
     await flows.delete(found.filter(isDue));
@@ -100,7 +100,7 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
   const forgetSoon = async () => {
     if (isForgetting) return;
     isForgetting = true;
-    while (toForget.size + reopened.length + afterMend.length + closed.length > 0 && !isStopped) {
+    while (toForget.size + reopened.length + afterRepair.length + closed.length > 0 && !isStopped) {
       try {
         await forget();
         problem = undefined;
@@ -172,7 +172,7 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
     },
     rulesRepaired: ({ filter, filter6 }, interfaces) => {
       // Flows that started while the rules were missing have no NAT and never reach a task.
-      afterMend = (filter6 ? [filter, filter6] : [filter]).flatMap(({ family, virtualIps }) => {
+      afterRepair = (filter6 ? [filter, filter6] : [filter]).flatMap(({ family, virtualIps }) => {
         const { servedUdp: ports } = known[family];
         if (virtualIps.length + ports.size === 0) return [];
         const services = new Set(virtualIps.map(({ address }) => addressDigits(family, address)));

@@ -24,7 +24,7 @@ export type NatTunnelResponse = { type: "done" };
 export type NatTunnelOutput =
   | { type: "failed"; message: string }
   /** The tun device was missing or misconfigured and has been restored. */
-  | { type: "mended" }
+  | { type: "repaired" }
   /** The indexes of the peers that currently have a live session. */
   | { type: "open"; indexes: number[] };
 
@@ -81,7 +81,7 @@ export function startNatTunnelWorker(): void {
             // Do not use the closed descriptors while reopening: their numbers may be reused.
             host = undefined;
             host = await open();
-            server.notify({ type: "mended" });
+            server.notify({ type: "repaired" });
           }
         }
         if (turnMs - tickedMs >= TICK_MS) {

@@ -23,8 +23,8 @@ export const signedMessageSchema = z.object({
 export type SignedMessage = z.infer<typeof signedMessageSchema>;
 
 /** Signs a message. `purpose` is part of the signed bytes, so the signature is invalid for any other purpose. */
-export function signMessage(purpose: string, word: object, tls: TlsIdentity): SignedMessage {
-  const signed = JSON.stringify(word);
+export function signMessage(purpose: string, payload: object, tls: TlsIdentity): SignedMessage {
+  const signed = JSON.stringify(payload);
   return {
     signed,
     signature: sign("sha256", bytesOf(purpose, signed), tls.keyPem).toString("base64"),
@@ -42,9 +42,9 @@ export function verifySignedMessage<T>(
   purpose: string,
   { signed, signature, certificates }: SignedMessage,
   { tls, shape }: { tls: TlsIdentity; shape: z.ZodType<T> },
-): { nodeId: NodeId; beginMs: UnixMs; word: T } | undefined {
-  const word = readJson(shape, signed);
-  if (word === undefined) return undefined;
+): { nodeId: NodeId; beginMs: UnixMs; payload: T } | undefined {
+  const payload = readJson(shape, signed);
+  if (payload === undefined) return undefined;
   try {
     const chain = certificates.map((der) => new X509Certificate(Buffer.from(der, "base64")));
     const roots = decodeCertificates(tls.caCertificatePem).map((der) => new X509Certificate(der));
@@ -58,7 +58,7 @@ export function verifySignedMessage<T>(
     const isTrue =
       isChainOf(chain, roots, atMs) &&
       verify("sha256", bytesOf(purpose, signed), own.publicKey, Buffer.from(signature, "base64"));
-    return isTrue ? { nodeId, beginMs, word } : undefined;
+    return isTrue ? { nodeId, beginMs, payload } : undefined;
   } catch {
     // A certificate is malformed.
     return undefined;

@@ -357,8 +357,8 @@ function describeMesh(title: string, options: LabTestOptions): void {
     test("hosts whose rules were not touched needed no repair", () => {
       for (const host of [2, 3]) {
         const lines = lab.host(host).agentLog().split("\n");
-        const mended = lines.filter((line) => line.includes("Repaired drift"));
-        expect([host, mended]).toEqual([host, []]);
+        const repaired = lines.filter((line) => line.includes("Repaired drift"));
+        expect([host, repaired]).toEqual([host, []]);
       }
     });
   });

@@ -59,7 +59,7 @@ export function createNatTunnelThread(options: {
         log.info({ nodes: output.indexes }, "The NAT tunnel is connected to these nodes");
         return;
       }
-      if (output.type === "mended") {
+      if (output.type === "repaired") {
         log.warn({}, "The NAT tunnel device was missing and has been recreated");
         return;
       }

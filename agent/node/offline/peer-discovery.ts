@@ -109,10 +109,10 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
       if (answersLeft <= 0 || !own.hasMoved) return;
       answersLeft -= 1;
       const { dataPathAddr } = own;
-      const word = { number: message.number, dataPathAddr } satisfies z.infer<typeof claims>;
+      const payload = { number: message.number, dataPathAddr } satisfies z.infer<typeof claims>;
       send(
         socket,
-        { type: "me", ...signMessage(SIGNATURE_LABELS.peerDiscovery, word, own.tls) },
+        { type: "me", ...signMessage(SIGNATURE_LABELS.peerDiscovery, payload, own.tls) },
         from,
       );
     } else {
@@ -121,8 +121,8 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
         shape: claims,
       });
       if (!claim) return;
-      const { nodeId, beginMs, word } = claim;
-      const { dataPathAddr, number } = word;
+      const { nodeId, beginMs, payload } = claim;
+      const { dataPathAddr, number } = payload;
       if (!isIpv4(dataPathAddr) || !proofs.isTrue(number, dataPathAddr, nodeId)) return;
       if (!ports.isNewest(nodeId, beginMs)) return;
       const known = ports.addressOf(nodeId);

@@ -96,7 +96,7 @@ function startRound(ports: PeerHealthDeps): Round {
   let isOver = false;
   let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
   let server: RpcServer | undefined;
-  let whereabouts: PeerDiscovery | undefined;
+  let discovery: PeerDiscovery | undefined;
   /** For each peer that is waiting to be redialed after a failure, a function that redials it immediately. */
   const waiting = new Map<string, () => void>();
   const { later, clearAll } = createTimers();
@@ -161,7 +161,7 @@ function startRound(ports: PeerHealthDeps): Round {
       "No manager is reachable: exchanging task health with peers",
     );
     for (const peer of near) void dial(peer).catch(crash);
-    whereabouts = startPeerDiscovery({
+    discovery = startPeerDiscovery({
       own: ports.identity,
       addressOf: (nodeId) => known.get(nodeId),
       isNewest,
@@ -225,7 +225,7 @@ function startRound(ports: PeerHealthDeps): Round {
     },
     end: () => {
       isOver = true;
-      whereabouts?.end();
+      discovery?.end();
       clearAll();
       for (const connection of open) connection.close();
       void server?.close().catch(crash);

@@ -46,7 +46,7 @@ export type MeshBackend = {
    */
   apply(plan: FilterPlan, plan6?: FilterPlan): Promise<void>;
   /**
-   * Returns the error from the last attempt to install the IPv6 rules, if it failed. Each call of `mend()` tries again.
+   * Returns the error from the last attempt to install the IPv6 rules, if it failed. Each call of `repair()` tries again.
    */
   problem(): string | undefined;
   /** Returns descriptions of the limitations caused by missing kernel features. */
@@ -55,7 +55,7 @@ export type MeshBackend = {
    * Restores rules that were changed or removed since the last `apply()`. Returns the number of repairs by kind of
    * object.
    */
-  mend(): Promise<DriftCounts>;
+  repair(): Promise<DriftCounts>;
   /**
    * Returns the connection count of each virtual IP and published port, or an empty list if the kernel does not support
    * counters.

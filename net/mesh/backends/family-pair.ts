@@ -18,12 +18,12 @@ export type FamilyBackend = {
    * Restores rules that were changed or removed since the last `apply()`. Returns the number of repairs by kind of
    * object.
    */
-  mend(): Promise<DriftCounts>;
+  repair(): Promise<DriftCounts>;
   isPresent(): Promise<boolean>;
   wipe(): Promise<void>;
 };
 
-export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "mend" | "isPresent" | "wipe">;
+export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "repair" | "isPresent" | "wipe">;
 
 /**
  * Combines an IPv4 and an IPv6 backend. If the first `apply()` needs no IPv6, any IPv6 rules left by an earlier agent
@@ -65,9 +65,9 @@ export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair
       await applyIpv6();
     },
     problem: () => problem,
-    mend: async () => {
-      const counts = await ipv4.mend();
-      if (problem === undefined) return wanted ? sum(counts, await ipv6.mend()) : counts;
+    repair: async () => {
+      const counts = await ipv4.repair();
+      if (problem === undefined) return wanted ? sum(counts, await ipv6.repair()) : counts;
       await applyIpv6();
       return counts;
     },

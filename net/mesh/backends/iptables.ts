@@ -299,7 +299,7 @@ export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBa
   const ipv6 = iptablesFilter(run, "nat", "ipv6", () => kernel);
   const oneFamily = (filter: IptablesFilter): FamilyBackend => ({
     apply: (plan) => filter.apply(plan),
-    mend: async () => ({ "iptables-chains": await filter.repair() }),
+    repair: async () => ({ "iptables-chains": await filter.repair() }),
     isPresent: filter.isPresent,
     wipe: filter.wipe,
   });

@@ -144,7 +144,7 @@ function ipvsFamily(
         await programAll(plan, ipv4);
       }
     },
-    mend: async (): Promise<DriftCounts> => {
+    repair: async (): Promise<DriftCounts> => {
       const wanted = applied?.services;
       if (!wanted) return {};
       const found = new Map<number, IpvsService>();
@@ -262,10 +262,10 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
       if (!ipv4.applied()) setTimeouts();
       await pair.apply(plan, plan6);
     },
-    mend: async () => {
+    repair: async () => {
       if (!ipv4.applied()) return {};
       const count = setTimeouts();
-      const counts = await pair.mend();
+      const counts = await pair.repair();
       return { ...counts, ipvs: (counts.ipvs ?? 0) + count };
     },
     readConnections: async () => {

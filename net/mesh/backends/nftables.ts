@@ -168,7 +168,7 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       await applyOne(ipv4, [old, change]);
       await applyIpv6(change6);
     },
-    mend: async () => {
+    repair: async () => {
       if (!ipv4.applied) return {};
       const tables = [ipv4, ipv6].filter(({ applied }) => applied !== undefined);
       if (problem !== undefined) await applyIpv6(await changeOf(ipv6));

@@ -128,8 +128,8 @@ describe("mesh", () => {
       seen: "iptables: Skipped: port 80 twice",
       fix: expect.stringContaining("remove one of each conflicting pair"),
     });
-    const [mended] = checkMesh(makeFacts({ mesh: status }));
-    expect(mended).toMatchObject({
+    const [repaired] = checkMesh(makeFacts({ mesh: status }));
+    expect(repaired).toMatchObject({
       severity: "ok",
       seen: "iptables, repairs since the agent started: rules 2",
     });

@@ -43,7 +43,7 @@ afterEach(async () => {
   rmSync(dir, { recursive: true, force: true });
 });
 
-function start(self: SiteHost, site: readonly SiteHost[] = HOSTS, patienceMs = 0): Started {
+function start(self: SiteHost, site: readonly SiteHost[] = HOSTS, hostRetryTimeoutMs = 0): Started {
   const own = tls.get(self.nodeId);
   const engine = startEngine(join(dir, `${self.nodeId}.sock`));
   const logged: string[] = [];
@@ -58,7 +58,7 @@ function start(self: SiteHost, site: readonly SiteHost[] = HOSTS, patienceMs = 0
     random: seededRandom(self.nodeId.charCodeAt(0)),
     log: { info: log, warn: log, debug: log },
     port,
-    patienceMs,
+    hostRetryTimeoutMs,
   });
   images.site(
     self,

@@ -31,7 +31,7 @@ afterEach(async () => {
 /** Joins a manager that runs the probe but issues no certificate. */
 async function join(
   handlers: RpcHandlers,
-  { patience = LONG, requireLeader = (): void => undefined } = {},
+  { timeouts = LONG, requireLeader = (): void => undefined } = {},
 ): Promise<void> {
   const server = await startRpcServer({
     host: "127.0.0.1",
@@ -39,7 +39,7 @@ async function join(
     tls,
     handlers: {
       "issue-certificate": async (_params, connection) => {
-        await probeJoiner(connection, requireLeader, patience);
+        await probeJoiner(connection, requireLeader, timeouts);
         const certificatePem = "";
         return {
           nodeId: "n",
@@ -130,7 +130,7 @@ describe("a host that joins as a manager", () => {
     ["another host answers", "SSH-2.0", "(a different host responds at that address)"],
   ])("is rejected with a remedy if %s", async (_, says, why) => {
     const port = answering(() => says);
-    const failure = await failureOf(join(at(port), { patience: SHORT }));
+    const failure = await failureOf(join(at(port), { timeouts: SHORT }));
     expect(failure.code).toBe("failed-precondition");
     expect(failure.message).toStartWith(
       `cannot join as a manager: the managers cannot reach this host at 127.0.0.1:${port} ${why}. Join as a worker`,
@@ -140,7 +140,7 @@ describe("a host that joins as a manager", () => {
 
   test("is told that it is behind NAT", async () => {
     const port = answering(() => "");
-    const { message } = await failureOf(join(at(port, "10.77.0.2"), { patience: SHORT }));
+    const { message } = await failureOf(join(at(port, "10.77.0.2"), { timeouts: SHORT }));
     expect(message).toContain("its own address is 10.77.0.2, others see 127.0.0.1");
     expect(message).toEndWith(
       `forward ${port}/tcp to this host and join with --advertise-addr 127.0.0.1 --data-path-addr 10.77.0.2`,

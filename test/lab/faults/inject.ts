@@ -446,18 +446,18 @@ export async function flipBytes(
     return true;
   }).catch(() => undefined);
   const said = corruptionMessage(victim.agentLog().slice(logBefore));
-  let mended = "";
+  let repaired = "";
   if (state !== "it serves") {
     violations.push(`${victim.name} did not rebuild itself (${state}${said})`);
     await replace(cluster, victim);
-    mended = `; replaced in ${ms(performance.now() - watchedMs)}`;
+    repaired = `; replaced in ${ms(performance.now() - watchedMs)}`;
   } else {
     await cluster.start(victim);
   }
   const all = await untilAllWritable(cluster.hosts, performance.now());
   return {
     fault: `rot ${place}`,
-    detail: `${flipped} of ${victim.name} (stopped ${ms(watchedMs - stoppedMs)}): ${started}, ${state}${said}${mended}; others write in ${ms(writableMs)}; in the end, by host: ${all}`,
+    detail: `${flipped} of ${victim.name} (stopped ${ms(watchedMs - stoppedMs)}): ${started}, ${state}${said}${repaired}; others write in ${ms(writableMs)}; in the end, by host: ${all}`,
     writableMs,
     violations: [...violations, ...lateViolations(writableMs)],
   };

@@ -521,8 +521,8 @@ export function describeMatrix(options: MatrixOptions): void {
       }
       await lab.inside("h1", ["ipvsadm", "--set", "900", "120", "300"]);
       await lab.meshes.get(1)?.check();
-      const mended = await lab.inside("h1", ["ipvsadm", "-L", "--timeout"]);
-      expect(mended.stdout).toContain("432000 120 300");
+      const repaired = await lab.inside("h1", ["ipvsadm", "-L", "--timeout"]);
+      expect(repaired.stdout).toContain("432000 120 300");
     };
     if (isIpvs) test("the IPVS timeouts and sysctls are set", ownSettings);
 

@@ -97,16 +97,16 @@ test("a new bridge port is not drift, but a port that lost hairpin mode is", asy
   const answers = { "ip -j -d addr": "" };
   const { run, asked } = recordingHost(answers);
   const routing = kernelRouting(run);
-  const mend = (...ports: unknown[]) => {
+  const repair = (...ports: unknown[]) => {
     answers["ip -j -d addr"] = JSON.stringify(ports);
     return routing.repairPorts();
   };
-  expect(await mend(port(1, false))).toBe(0);
+  expect(await repair(port(1, false))).toBe(0);
   expect(asked.at(-1)?.stdin).toBe("link set dev veth1 hairpin on\n");
-  expect(await mend(port(1, true), port(2, false))).toBe(0);
-  expect(await mend(port(1, false), port(2, true))).toBe(1);
+  expect(await repair(port(1, true), port(2, false))).toBe(0);
+  expect(await repair(port(1, false), port(2, true))).toBe(1);
   // A recreated port has the same name but a new index.
-  expect(await mend({ ...port(3, false), ifname: "veth1" })).toBe(0);
+  expect(await repair({ ...port(3, false), ifname: "veth1" })).toBe(0);
 });
 
 test("enables netfilter per bridge, on shoal's bridges only", async () => {

@@ -109,8 +109,8 @@ test("a node claims only its own address, and signs nothing unless it has moved"
   socket.send(JSON.stringify({ type: "here", nodeId: "b" }), port, A);
   await until("a asks", () => numbers.length > 0);
   for (const dataPathAddr of ["127.0.78.3", B]) {
-    const word = signMessage("whereabouts", { number: numbers[0], dataPathAddr }, identity);
-    socket.send(JSON.stringify({ type: "me", ...word }), port, A);
+    const signed = signMessage("whereabouts", { number: numbers[0], dataPathAddr }, identity);
+    socket.send(JSON.stringify({ type: "me", ...signed }), port, A);
   }
   await until("b is found", () => heard.length > 0);
   socket.close();

@@ -17,8 +17,8 @@ function fakeFamily(name: string, log: string[]) {
       await act("apply");
       state.isThere = true;
     },
-    mend: async () => {
-      await act("mend");
+    repair: async () => {
+      await act("repair");
       return { "iptables-chains": 1 };
     },
     isPresent: async () => {
@@ -48,8 +48,8 @@ describe("familyPair", () => {
     const { pair, done } = fakePair();
     await pair.apply(PLAN);
     await pair.apply(PLAN);
-    await pair.mend();
-    expect(done()).toBe("4 apply, 6 look, 4 apply, 4 mend");
+    await pair.repair();
+    expect(done()).toBe("4 apply, 6 look, 4 apply, 4 repair");
   });
 
   test("removes IPv6 rules from an earlier run, and when IPv6 is no longer planned", async () => {
@@ -58,10 +58,10 @@ describe("familyPair", () => {
     await pair.apply(PLAN);
     expect(done()).toBe("4 apply, 6 look, 6 wipe");
     await pair.apply(PLAN, PLAN6);
-    expect(await pair.mend()).toEqual({ "iptables-chains": 2 });
+    expect(await pair.repair()).toEqual({ "iptables-chains": 2 });
     await pair.apply(PLAN);
-    await pair.mend();
-    expect(done()).toBe("4 apply, 6 apply, 4 mend, 6 mend, 4 apply, 6 wipe, 4 mend");
+    await pair.repair();
+    expect(done()).toBe("4 apply, 6 apply, 4 repair, 6 repair, 4 apply, 6 wipe, 4 repair");
   });
 
   test("an IPv6 failure is reported and retried without affecting IPv4", async () => {
@@ -71,10 +71,10 @@ describe("familyPair", () => {
     expect(pair.problem()).toBe(
       "Failed to configure IPv6 on this node (IPv4 is unaffected): Cannot program: no nat",
     );
-    expect(await pair.mend()).toEqual({ "iptables-chains": 1 });
-    expect(done()).toBe("4 apply, 6 apply, 4 mend, 6 apply");
+    expect(await pair.repair()).toEqual({ "iptables-chains": 1 });
+    expect(done()).toBe("4 apply, 6 apply, 4 repair, 6 apply");
     six.isRefused = false;
-    await pair.mend();
+    await pair.repair();
     expect(pair.problem()).toBeUndefined();
   });
 

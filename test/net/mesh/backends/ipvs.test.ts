@@ -212,7 +212,7 @@ describe("IPVS backend", () => {
       for (const change of [0, 1, 2]) {
         await backend.apply(randomPlan(seed, change));
         expect(sorted(state)).toEqual(sorted(renderIpvs(randomPlan(seed, change))));
-        expect(await backend.mend()).toMatchObject({ ipvs: 0 });
+        expect(await backend.repair()).toMatchObject({ ipvs: 0 });
       }
     }
   });
@@ -235,8 +235,8 @@ describe("IPVS backend", () => {
     service.targets.clear();
     saved.timeouts = { tcpS: 900, finS: 120, udpS: 300 };
     state.set(0x4bad_0000, { mark: 0x4bad_0000, ...SCHEDULING, targets: new Map() });
-    const mended = await backend.mend();
-    expect(mended.ipvs).toBeGreaterThanOrEqual(3);
+    const repaired = await backend.repair();
+    expect(repaired.ipvs).toBeGreaterThanOrEqual(3);
     expect(sorted(state)).toEqual(sorted(renderIpvs(plan)));
   });
 
@@ -255,7 +255,7 @@ describe("IPVS backend", () => {
       flags: 1,
       timeoutS: 10_800,
     });
-    expect(await backend.mend()).toMatchObject({ ipvs: 0 });
+    expect(await backend.repair()).toMatchObject({ ipvs: 0 });
   });
 
   test("reads connection counts by firewall mark", async () => {

@@ -119,14 +119,14 @@ describe("nftables backend", () => {
     state.netlinkAnswer = true;
     state.hasIpv6 = true;
     await backend.apply(filterOf(), { ...filterOf(), family: "ipv6" });
-    await backend.mend();
+    await backend.repair();
     await backend.apply(drained(), { ...drained(), family: "ipv6" });
     expect(state.transactions).toHaveLength(1);
     expect(state.batches).toHaveLength(1);
     expect(state.batches[0]).toContain("delete element ip shoal slots ");
     expect(state.batches[0]).toContain("delete element ip6 shoal slots ");
     // The backend's own change is not drift, and becomes the base for the next change.
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
     await backend.apply(drained(), { ...drained(), family: "ipv6" });
     expect(state.batches).toHaveLength(1);
     expect(backend.notes()).toEqual([]);
@@ -174,28 +174,28 @@ describe("nftables backend", () => {
 
   test("replaces a deleted table and does not count its own changes as drift", async () => {
     const { state, backend } = fakeNft();
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
     await backend.apply(filterOf());
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
     await backend.apply(drained());
     state.listed = "b";
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
     state.isGone = true;
     state.generation += 1;
-    expect(await backend.mend()).toEqual({ "nft-table": 1 });
+    expect(await backend.repair()).toEqual({ "nft-table": 1 });
     expect(isWhole(state.transactions.at(-1))).toBeTrue();
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
   });
 
   test("reads nothing while the ruleset generation is unchanged", async () => {
     const { state, backend } = fakeNft();
     await backend.apply(filterOf());
-    await backend.mend();
+    await backend.repair();
     state.reads = 0;
-    for (let turn = 0; turn < 5; turn += 1) await backend.mend();
+    for (let turn = 0; turn < 5; turn += 1) await backend.repair();
     expect(state.reads).toBe(0);
     state.generation += 1;
-    await backend.mend();
+    await backend.repair();
     expect(state.reads).toBe(1);
   });
 
@@ -242,10 +242,10 @@ describe("nftables backend", () => {
     await backend.apply(filterOf(), plan6);
     expect(state.transactions.at(-1)).toStartWith("delete element ip shoal slots ");
     const count = state.transactions.length;
-    await backend.mend();
+    await backend.repair();
     expect(state.transactions).toHaveLength(count);
     state.refused = undefined;
-    await backend.mend();
+    await backend.repair();
     expect(state.transactions.at(-1)).toContain("table ip6 shoal {");
     // The table is also removed after a rejected change.
     state.hasIpv6 = true;

@@ -377,9 +377,9 @@ describe.skipIf(!isPossible)("netlink updates on a real kernel", () => {
     await backend.apply(after.plan, after.plan6);
     expect(done.batches).toBe(1);
     expect(nft.readGeneration()).toBe(generation + 1);
-    expect(await backend.mend()).toEqual({});
+    expect(await backend.repair()).toEqual({});
     await must(inside(CHANGED), ["nft", "delete table ip shoal"]);
-    expect(await backend.mend()).toEqual({ "nft-table": 1 });
+    expect(await backend.repair()).toEqual({ "nft-table": 1 });
     expect(await listing(CHANGED)).toEqual(await wanted([after.plan, after.plan6]));
   });
 
