@@ -2,8 +2,11 @@
  * Checks that the new version opens the old version's data: a worker's directory, a single manager's directory
  * (optionally autolocked), and a backup.
  */
+import type { VaultStatus } from "../../../agent/sealing/data-keys.ts";
+import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
+import { get } from "../chaos/cluster-state.ts";
 import { formCluster, replaceAgent, waitManagers } from "./cluster.ts";
 import { type Lists, desiredStateChanges } from "./lists.ts";
 import type { Versions } from "./moves.ts";
@@ -41,6 +44,16 @@ export async function runDisk(
     if (isLocked) {
       await manager.docker("swarm", "update", "--autolock=true");
       unlockKey = await manager.docker("swarm", "unlock-key", "-q");
+      // Enabling autolock starts a data key rotation, which rewrites every secret. A backup taken during the rotation
+      // would make the restored manager finish it, and the secrets would then differ from the recorded lists.
+      await waitFor("the data key rotation to finish", async () => {
+        const vault = await get<VaultStatus>(manager, "/shoal/v1/vault");
+        return (
+          vault.sealingKeyId !== undefined &&
+          vault.nextKeyId === undefined &&
+          vault.staleCount === 0
+        );
+      });
     }
     // With autolock, the unlock key is the backup's passphrase.
     const passphrase = isLocked ? unlockKey : "open sesame";
