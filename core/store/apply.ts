@@ -5,6 +5,8 @@
  * 2. It is deterministic, and reads only the rows, the proposal and the index.
  * 3. Mode `all` applies all actions or none. Mode `each` skips the actions that are rejected.
  * 4. An object's version is the index of its last change. Its timestamps come from the proposer.
+ * 5. Outcomes, including their message texts, must equal those of released versions. Do not reword the messages here or
+ *    in refusals.ts.
  *
  * See refusals.ts for validation, claims.ts for uniqueness and references, and sqlite-store.ts for persistence.
  */
