@@ -3,7 +3,7 @@
  * the command runs.
  */
 import { type Command, Option } from "commander";
-import { ACCESSES, type Access, roleName } from "../../specs/access.ts";
+import { ACCESSES, roleName } from "../../specs/access.ts";
 import { takeTrailingArgument } from "./trailing-argument.ts";
 import type { KeeperFlags } from "../../socket/keeper.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
@@ -18,6 +18,7 @@ import {
 import { orExit } from "./or-exit.ts";
 import { TOPICS } from "./topics.ts";
 import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
+import type { ApiCertificateFlags } from "./api-certs.ts";
 import type { EventFlags } from "./events.ts";
 import type { RestoreFlags } from "./restore.ts";
 import type { UiFlags } from "./ui.ts";
@@ -222,28 +223,13 @@ function addAdministrationCommands(program: Command): void {
     )
     .option("--stack <name...>", "Limit the user to these stacks (not for the admin role)")
     .option("--days <number>", "Validity of the certificates in days", "365")
-    .action(
-      (
-        given: string | undefined,
-        flags: {
-          host?: string[];
-          client?: string;
-          days: string;
-          role?: string;
-          access?: Access;
-          stack?: string[];
-        },
-      ) =>
-        orExit(async () => {
-          const lists = [flags.stack ?? [], flags.host ?? []];
-          const dir = takeTrailingArgument(
-            given,
-            lists.find((list) => list.length > 1) ?? [],
-            "dir",
-          );
-          const { makeApiCertificates } = await import("./api-certs.ts");
-          await makeApiCertificates(dir, flags);
-        }),
+    .action((given: string | undefined, flags: ApiCertificateFlags) =>
+      orExit(async () => {
+        const lists = [flags.stack ?? [], flags.host ?? []];
+        const dir = takeTrailingArgument(given, lists.find((list) => list.length > 1) ?? [], "dir");
+        const { makeApiCertificates } = await import("./api-certs.ts");
+        await makeApiCertificates(dir, flags);
+      }),
     );
 
   withEndpoint(program.command("backup"))

@@ -65,11 +65,6 @@ export type ContainerOption<T = unknown> = {
   doc: string;
   /** The ContainerSpec field with the same meaning. If both are set, their values must be equal. */
   equivalentField?: keyof ContainerSpec;
-  /**
-   * Explains why the option is not visible in `docker inspect`. Set only for options that the integration test cannot
-   * check there.
-   */
-  inspectNote?: string;
   /** The first major version of Docker Engine that supports the option. Older engines silently ignore it. */
   sinceEngine?: number;
 };
@@ -207,7 +202,6 @@ export const CONTAINER_OPTIONS: {
     example: "org.example.a=1",
     doc: "Passes annotations to the container runtime",
     sinceEngine: 24,
-    inspectNote: "requires Engine 24; older engines reject the task",
   },
   ShmSize: {
     label: "shm-size",
@@ -258,7 +252,6 @@ export const CONTAINER_OPTIONS: {
     at: "HostConfig.StorageOpt",
     example: "size=1g",
     doc: "Sets storage driver options, which few drivers support",
-    inspectNote: "requires XFS with quotas; otherwise the task fails with the engine's error",
   },
   CpuShares: {
     label: "cpu-shares",
@@ -351,7 +344,6 @@ export const CONTAINER_OPTIONS: {
     at: "HostConfig.BlkioWeight",
     example: "300",
     doc: "Sets the block I/O weight; requires an I/O scheduler that supports weights",
-    inspectNote: "the engine sets 0 if the kernel does not support weights",
   },
   BlkioWeightDevice: {
     label: "blkio-weight-device",
@@ -359,7 +351,6 @@ export const CONTAINER_OPTIONS: {
     at: "HostConfig.BlkioWeightDevice",
     example: "/dev/vda:200",
     doc: "Sets the block I/O weight for one device",
-    inspectNote: "the engine drops it if the kernel does not support weights",
   },
   BlkioDeviceReadBps: {
     label: "device-read-bps",
@@ -451,8 +442,7 @@ export const CONTAINER_OPTIONS: {
     label: "pull",
     kind: word(/^(?:always|missing|never)$/, "always, missing or never"),
     example: "never",
-    inspectNote: "not shown; with `never`, a missing image rejects the task",
-    doc: "Sets the pull policy. By default a tag is pulled for every task, and a failed pull falls back to the local image",
+    doc: "Sets the pull policy. By default a tag is pulled for every task, and a failed pull falls back to the local image. With `never`, a task whose image is missing is rejected",
   },
 };
 
