@@ -21,7 +21,7 @@ program
   .description("show the version")
   .option(
     "--json",
-    "print the version and its feature level as JSON (shoal help upgrade explains feature levels)",
+    "print the version as JSON, with its feature level (the number that determines which versions can share a cluster)",
   )
   .action(async ({ json }: { json?: boolean }) => {
     if (json !== true) {
@@ -36,7 +36,11 @@ program
   .command("agent")
   .description("run the node agent on this host")
   .option("--data-dir <dir>", "directory for this node's state", DEFAULT_DATA_DIR)
-  .option("--socket <path>", "path of the Docker API socket that the agent serves", DEFAULT_SOCKET)
+  .option(
+    "--socket <path>",
+    "path of the Unix socket on which the agent serves the Docker API",
+    DEFAULT_SOCKET,
+  )
   .option("--engine <path>", "socket of the local Docker Engine", DEFAULT_ENGINE)
   .addOption(
     new Option("--log-level <level>", "minimum level to log")

@@ -108,7 +108,7 @@ export async function pullBlob(
   }
   throw new ClusterError(
     "failed-precondition",
-    `the downloaded data does not match sha256:${id}, its expected digest`,
+    `the downloaded data does not match its expected digest sha256:${id}`,
   );
 }
 

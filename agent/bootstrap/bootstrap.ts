@@ -166,7 +166,7 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
       await node.init(own);
       log.info(
         { component: "bootstrap", peers },
-        "All hosts in --cluster-peers responded: cluster initialized",
+        "Initialized a new cluster, because all hosts in --cluster-peers responded and none is in a cluster yet",
       );
     } else {
       await node.join({ ...own, RemoteAddrs: decision.addrs, JoinToken: decision.token });
@@ -288,7 +288,11 @@ async function addressesOf(host: string): Promise<string[]> {
     return [...new Set(found.map(({ address }) => address))];
   } catch (cause) {
     const text = reasonOf(cause);
-    throw new ClusterError("unavailable", `Cannot look up ${host}: ${text}`, { cause });
+    throw new ClusterError(
+      "unavailable",
+      `Cannot look up ${host} (from --cluster-peers) in DNS: ${text}`,
+      { cause },
+    );
   }
 }
 

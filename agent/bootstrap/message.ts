@@ -117,10 +117,13 @@ function parseMessage<T>(schema: z.ZodType<T>, message: unknown): T {
   if (success) return data;
   throw new ClusterError(
     "unavailable",
-    "the two hosts run incompatible shoal versions: upgrade the older one",
+    "cannot bootstrap the cluster with this peer: the two hosts run incompatible shoal versions; upgrade the older one",
   );
 }
 
 function secretMismatchError(): ClusterError {
-  return new ClusterError("unauthenticated", "the two hosts have different bootstrap secrets");
+  return new ClusterError(
+    "unauthenticated",
+    "the two hosts have different bootstrap secrets: use the same --cluster-secret-file content on every host",
+  );
 }

@@ -62,7 +62,7 @@ async function retire(
     if (removed.ok || removed.status === 404) {
       log.info(
         { component: "bootstrap", former: former.ID },
-        "Removed the node that previously had this host's address from the cluster: this host replaces it",
+        "This host replaces an earlier node that had the same address: removed the earlier node from the cluster",
       );
       return;
     }

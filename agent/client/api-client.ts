@@ -150,9 +150,13 @@ export async function textOf(answer: Response): Promise<string> {
     return await answer.text();
   } catch (cause) {
     const why = reasonOf(cause);
-    throw new ClusterError("unavailable", `The cluster's response was interrupted: ${why}`, {
-      cause,
-    });
+    throw new ClusterError(
+      "unavailable",
+      `The connection to the cluster was interrupted before the response was complete: ${why}`,
+      {
+        cause,
+      },
+    );
   }
 }
 

@@ -69,7 +69,8 @@ type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
 export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
   for (const name of ["socket", "host", "context"] as const) {
     // An empty value usually comes from an unset shell variable.
-    if (flags[name]?.trim() === "") throw invalid(`--${name}`, "its value is empty");
+    if (flags[name]?.trim() === "")
+      throw invalid(`--${name}`, "its value is empty; give a value, or omit the option");
   }
   if (flags.socket !== undefined) return { target: { type: "unix", path: flags.socket } };
   const localShoal: Endpoint = { target: { type: "unix", path: local.shoal } };
@@ -124,7 +125,7 @@ function currentContext(env: Env): string {
     }
     throw new ClusterError(
       "invalid-argument",
-      `${error.message}. The file selects the Docker context: repair it, or pass --context or --socket`,
+      `${error.message}. This file determines which Docker context to use: repair it, or pass --context or --socket`,
       { cause: error },
     );
   }
@@ -139,7 +140,7 @@ function fromContext(name: string, env: Env): Selection {
   if (text === undefined) {
     throw invalid(
       selectedBy,
-      `it does not exist in ${store}; "docker context ls" lists the contexts`,
+      `the context does not exist in ${store}; "docker context ls" lists the contexts`,
     );
   }
   const docker = parseDockerJson(path, text, contextSchema).Endpoints?.docker;

@@ -107,7 +107,7 @@ export function parseHostPort(text: string, field: string, defaultPort: number):
   if (!/^\d+$/.test(portText) || port < 1 || port > 65_535) {
     throw refuse(`port "${portText}" is not a number from 1 to 65535`);
   }
-  if (host === "") throw refuse("the host part is empty");
+  if (host === "") throw refuse("the host part is empty; use HOST or HOST:PORT");
   return { host, port };
 }
 
@@ -126,7 +126,7 @@ function resolveHost(host: string, field: string, interfaces: Interfaces): strin
   if (only === undefined || more.length > 0) {
     throw new ClusterError(
       "invalid-argument",
-      `interface ${host} has more than one IPv4 address (${addresses.join(", ")}); name one of them as ${field}`,
+      `interface ${host} has more than one IPv4 address (${addresses.join(", ")}); specify one of them as ${field}`,
     );
   }
   return only;

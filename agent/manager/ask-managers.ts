@@ -37,7 +37,7 @@ export function createAskManagers(options: {
     const deadlineMs = performance.now() + timeoutMs;
     let failure: unknown = new ClusterError(
       "unavailable",
-      "Cannot send the request: this node has no manager address to contact",
+      "Cannot send a request to the managers: this node does not know the address of any manager",
     );
     let hint: ManagerAddress | undefined;
     while (performance.now() < deadlineMs && !options.isStopping()) {

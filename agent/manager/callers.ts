@@ -70,13 +70,16 @@ export function createCallers(manager: Manager, ownId: NodeId): Callers {
     manager: async (connection, advice = "") => {
       const caller = await nodeOf(connection, isManager);
       if (isManager(caller)) return caller;
-      throw new ClusterError("forbidden", `Node ${caller.id} is not a manager${advice}`);
+      throw new ClusterError(
+        "forbidden",
+        `Request denied: node ${caller.id} is not a manager${advice}`,
+      );
     },
     admitManager: (connection) => {
       const nodeId = idOf(connection);
       const role = manager.readLocal((view) => view.node(nodeId)?.role);
       if (role === "manager") return;
-      throw new ClusterError("forbidden", `Node ${nodeId} is not a manager`);
+      throw new ClusterError("forbidden", `Request denied: node ${nodeId} is not a manager`);
     },
   };
 }

@@ -81,7 +81,7 @@ export function certificateHandlers(options: {
       if (expiredNodeId && certificate && !isLatestCertificate(caller.certificate, certificate)) {
         throw new ClusterError(
           "forbidden",
-          `The certificate of node ${askingId} has expired, and a newer one was already issued. This means that the node's host runs from an old copy of its disk. On that host, run "docker swarm leave --force" and join again`,
+          `The certificate of node ${askingId} has expired, and a newer one was already issued to that node, so its host was probably restored from an old copy of its disk. On that host, run "docker swarm leave --force" and join again`,
         );
       }
       const { id: nodeId, role } = caller;
@@ -107,7 +107,11 @@ export function certificateHandlers(options: {
 function clusterOf(view: ClusterView): Cluster {
   const cluster = view.cluster();
   if (cluster) return cluster;
-  throw new ClusterError("unavailable", "This manager is still starting", { retry: "later" });
+  throw new ClusterError(
+    "unavailable",
+    "This manager is still starting; try again in a few seconds",
+    { retry: "later" },
+  );
 }
 
 function roleOfToken(vault: Vault | undefined, cluster: Cluster, token: string): NodeRole {
@@ -130,6 +134,6 @@ function rejectOldJoiner(level: number, cluster: Cluster): void {
   if (level >= needed) return;
   throw new ClusterError(
     "failed-precondition",
-    `Cannot join: shoal on this host is older than the cluster (feature level ${level}, required ${needed}). Install the cluster's version on this host, then join again`,
+    `Cannot join: shoal on this host is older than the cluster (feature level ${level}, required ${needed}). Install the cluster's version of shoal on this host, then join again`,
   );
 }

@@ -67,13 +67,13 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
         if (!(error instanceof ClusterError)) throw error;
         log.warn(
           { manager: nodeId, err: error.message },
-          "Failed to fetch the data keys, which encrypt secrets, from another manager",
+          "Failed to fetch the encryption keys for secrets from another manager",
         );
       }
     }
     if (isCurrent() && vault.keys().length === 0 && manager.status().isLeader) {
       vault.make(Date.now());
-      log.info("Created the cluster's first data key, which encrypts secrets");
+      log.info("Created the cluster's first key for encrypting secrets at rest");
     }
   };
 
@@ -143,14 +143,14 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
         if (failure) {
           log.warn(
             { err: failure.message },
-            "Failed to re-encrypt stored secret data with the current data key",
+            "Failed to re-encrypt stored secrets with the cluster's current encryption key",
           );
         }
         if (resealed?.keyId !== sealingId) {
           resealed = { keyId: sealingId, untilMs: performance.now() + RESEAL_AGAIN_MS };
           log.info(
             { key: sealingId },
-            "Re-encryption of secrets with the current data key is complete",
+            "Finished re-encrypting all secrets with the cluster's current encryption key",
           );
         }
         return IDLE_CHECK_MS;

@@ -44,7 +44,7 @@ export function startLevelController(options: {
     ]);
     log.info(
       { was: known, is: level },
-      "Feature level raised: all managers support it, so the cluster can now use newer shoal features",
+      "Enabled newer shoal features in the cluster (raised its feature level), because all managers now support them",
     );
   };
 
@@ -52,7 +52,10 @@ export function startLevelController(options: {
     look().catch((error: unknown) => {
       // Expected if the leader changed or the cluster object was updated concurrently. The next timer tick retries.
       if (!(error instanceof ClusterError)) throw error;
-      log.debug({ err: error.message }, "Failed to raise the cluster's feature level; will retry");
+      log.debug(
+        { err: error.message },
+        "Failed to enable newer shoal features in the cluster (raise its feature level); will retry",
+      );
     });
   }, PERIOD_MS);
   return { look, stop: () => clearInterval(timer) };

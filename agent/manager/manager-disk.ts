@@ -30,9 +30,15 @@ export function watchManagerDisk(options: {
     if (!isLeader || members.filter((m) => !m.isLearner).length < 2) return;
     handOverAtMs = performance.now() + HANDOVER_RETRY_MS;
     manager.transferLeadership().then(
-      () => log.info("Transferred leadership because disk space is low"),
+      () =>
+        log.info(
+          "Transferred leadership to another manager, because this manager is low on disk space",
+        ),
       (error: unknown) =>
-        log.warn({ err: String(error) }, "Failed to transfer leadership while disk space is low"),
+        log.warn(
+          { err: String(error) },
+          "This manager is low on disk space, but failed to transfer leadership to another manager",
+        ),
     );
   };
   const disk: DiskWatch = watchDiskSpace({
@@ -40,7 +46,8 @@ export function watchManagerDisk(options: {
     ballastDir: raftDir,
     onSpace: (space, wasBallastRemoved) => {
       const details = { ...space, wasBallastRemoved };
-      if (space.state === "ok") log.info(details, "Disk space has recovered");
+      if (space.state === "ok")
+        log.info(details, "This manager has enough free disk space again and accepts changes");
       else
         log.error(details, "Disk space is low: this manager rejects changes until space is freed");
       options.manager()?.useDisk(space);

@@ -67,7 +67,7 @@ export function membershipHandlers(
       if (caller.role !== "manager") {
         throw new ClusterError(
           "forbidden",
-          "Only managers can propose changes, but the calling node is a worker",
+          "Request denied: only managers can change the cluster state, but the calling node is a worker",
         );
       }
       return { index: await manager.proposeAsLeader(data, term) };

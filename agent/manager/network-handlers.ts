@@ -86,7 +86,7 @@ export function networkHandlers(options: {
       if (!options.netDoctor)
         throw new ClusterError(
           "not-implemented",
-          "Network diagnosis is not available on this manager",
+          'This manager cannot run the network checks of "shoal net doctor"; use another manager',
         );
       return { report: await options.netDoctor(node) };
     },

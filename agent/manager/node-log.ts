@@ -16,7 +16,7 @@ export function logNodeStates(options: {
     if (!manager) return;
     const why = manager.readLocal((view) => view.node(id)?.status.message) ?? "";
     const about = { node: attributes["name"], state, was: attributes["state.old"] };
-    if (state === "ready") log.info(about, "Node is ready");
+    if (state === "ready") log.info(about, "A node's status changed to ready");
     else log.warn({ ...about, ...(why === "" ? {} : { why }) }, `Node is ${state}`);
   });
 }

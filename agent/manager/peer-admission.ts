@@ -38,7 +38,7 @@ export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): vo
   if (call.role !== "manager" && !isMute) return;
   throw new ClusterError(
     "failed-precondition",
-    `Install the cluster's version of shoal on this host: the installed one is older than the cluster (feature level ${call.level}, required ${facts.level}), so its manager ${PEER_ERROR_TEXTS.nodeRemoved}. Its containers keep running`,
+    `The shoal version on this host is older than the cluster (feature level ${call.level}, required ${facts.level}), so this manager ${PEER_ERROR_TEXTS.nodeRemoved}. Install the cluster's version of shoal on this host. Its containers keep running`,
     { details: { ...reasonDetails("node-rejected"), neededLevel: facts.level } },
   );
 }

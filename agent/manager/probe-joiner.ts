@@ -63,7 +63,7 @@ async function requestListener(
     if (!(error instanceof z.ZodError)) throw error;
     throw new ClusterError(
       "invalid-argument",
-      "Cannot check that the joining manager is reachable: it sent an invalid join-listen response",
+      "Cannot check that the joining manager is reachable: it sent an invalid response when asked for its listening port. Run the same shoal version on both hosts",
     );
   }
 }

@@ -98,7 +98,11 @@ export function createProposer(options: ProposerOptions): Proposer {
       return;
     }
     const leader = members.find((member) => member.nodeId === leaderId);
-    if (!leader) throw new ClusterError("not-leader", "There is no leader at the moment");
+    if (!leader)
+      throw new ClusterError(
+        "not-leader",
+        "The cluster has no leader at the moment; try again after the managers have elected one",
+      );
     const { nodeId, addr } = leader;
     const timeoutMs = Math.min(FORWARD_TIMEOUT_MS, Math.max(1, deadlineMs - performance.now()));
     const forwarding = options.forwardProposal({ nodeId, addr, term }, data, timeoutMs);
@@ -257,7 +261,12 @@ async function whileLeading(standing: MembershipStatus, leaderId: NodeId, work: 
   const end = standing.listen(() => {
     const now = standing.status().leaderId;
     if (now === undefined || now === leaderId) return;
-    reject(new ClusterError("unavailable", `Manager ${leaderId} is no longer the leader`));
+    reject(
+      new ClusterError(
+        "unavailable",
+        `Manager ${leaderId} lost the leadership while it was handling the request`,
+      ),
+    );
   });
   try {
     await Promise.race([work, deposed]);
@@ -277,7 +286,7 @@ function stoppedError(): ClusterError {
 const notApplied = () =>
   new ClusterError(
     "deadline",
-    "Timed out waiting for the change to be applied to the cluster state",
+    "Timed out waiting for the change to be applied to the cluster state. Check whether it took effect before you retry",
   );
 
 function noQuorumError(watch: LeaderWatch, isUncertain: boolean): ClusterError {

@@ -81,7 +81,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
       // There is no other manager to ask. This one is about to elect itself, so fail now and let the caller retry.
       throw new ClusterError(
         "not-leader",
-        "Cannot register this manager's address yet: waiting for this manager, the only one in the cluster, to become the leader",
+        "Cannot store this manager's address in the cluster yet: it is the only manager, and has not become the leader yet",
       );
     }
     await ports.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, ports.otherManagers());

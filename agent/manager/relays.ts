@@ -141,7 +141,7 @@ export function createRelays(
       const { nodeId, addr } = manager;
       throw new ClusterError(
         "not-leader",
-        `The leader redirects this node. Connect to manager ${nodeId}, which relays this node's session to the leader`,
+        `The leader has too many direct connections. Connect to manager ${nodeId} instead, which relays this node's session to the leader`,
         {
           details: { leader: { nodeId, addr }, isRelay: true },
           retry: "later",

@@ -99,7 +99,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
         if (error instanceof ClusterError)
           log.debug(
             { err: error.message, code: error.code },
-            "Failed to reconcile node roles; will retry",
+            "Failed to apply pending promotions and demotions of nodes; will retry",
           );
         else throw error;
       })

@@ -21,7 +21,7 @@ export async function explainTakenPort(error: unknown, engineSocket: string): Pr
   if (state === "inactive") return error;
   return new ClusterError(
     error.code,
-    `${error.message}. This host's Docker Engine is in a swarm of its own, which uses the port. To leave that swarm and stop its services on this host, run: docker -H unix://${engineSocket} swarm leave --force`,
+    `${error.message}. The port is in use because this host's Docker Engine is in Docker's built-in swarm mode. To leave that swarm and stop its services on this host, run: docker -H unix://${engineSocket} swarm leave --force`,
     { cause: error },
   );
 }

@@ -143,7 +143,7 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
 export function reportBug({ options }: NodeHost, where: string, error: unknown): void {
   options.log.error(
     { where, err: textOf(error) },
-    "Unexpected error in a handler; this is probably a bug in shoal",
+    "Unexpected error while handling a request or event; this is probably a bug in shoal",
   );
 }
 
@@ -185,7 +185,7 @@ async function describe({ options: { log } }: NodeHost, { local, tls }: Member) 
   if (bounded.firewall !== undefined) log.warn(bounded.firewall);
   if (bounded.cut !== undefined)
     log.warn(
-      `This node's description, which it reports to the managers, was truncated: ${bounded.cut}`,
+      `This node's description (its labels, plugins and resources) is too large to report to the managers in full: ${bounded.cut}`,
     );
   return bounded;
 }

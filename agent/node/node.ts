@@ -216,7 +216,7 @@ async function sweep(
     await sweepNode(options).catch((error: unknown) =>
       log.warn(
         { err: String(error) },
-        "Failed to finish cleaning up after an interrupted leave from the cluster",
+        "This node was interrupted while leaving the cluster, and the cleanup after its restart failed",
       ),
     );
   }

@@ -385,7 +385,7 @@ function requireNetwork(input: ContainerInput, id: string): Network {
   if (!network) {
     throw new ClusterError(
       "failed-precondition",
-      `network ${id} has not been received from the managers yet`,
+      `cannot create the task's container yet: network ${id} has not been received from the managers`,
     );
   }
   return network;

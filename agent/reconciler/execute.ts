@@ -260,7 +260,7 @@ function planOf(ports: ExecuteDeps, input: ExecuteInput) {
     // cleans it up.
     throw new ClusterError(
       "failed-precondition",
-      `task ${step.taskId} is not assigned to this node`,
+      `cannot create a container for task ${step.taskId}: the task is no longer assigned to this node`,
     );
   }
   const plan = containerPlan({

@@ -155,7 +155,7 @@ export function openLock(dataDir: string): NodeLock {
         if (!key) {
           throw new ClusterError(
             "internal",
-            `Failed to decrypt the file that holds ${context}: the decryption key is missing from ${path}. Restore ${path}, or run "docker swarm leave --force" and join again`,
+            `Failed to decrypt a private key file of this node (${context}): the decryption key is missing from ${path}. Restore ${path}, or run "docker swarm leave --force" and join again`,
           );
         }
         return Buffer.from(openSealed(key, context, stored.slice(markOf(key).length))).toString();

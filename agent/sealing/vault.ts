@@ -147,7 +147,7 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
       if (!with_) {
         throw new ClusterError(
           "unavailable",
-          "This manager does not have the data key that encrypts secrets yet: try again in a few seconds",
+          "This manager has not received the key that encrypts secrets yet: try again in a few seconds",
           { retry: "later" },
         );
       }
@@ -184,7 +184,7 @@ export function openByKeys(keys: readonly DataKey[], context: string, sealed: st
   if (!with_) {
     throw new ClusterError(
       "unavailable",
-      `Failed to decrypt "${context}": this manager does not have data key ${id} yet. It is requesting the key from the other managers; try again shortly`,
+      `Failed to decrypt "${context}": this manager does not have encryption key ${id} yet. It is requesting the key from the other managers; try again shortly`,
       { retry: "later" },
     );
   }
@@ -204,7 +204,7 @@ function load(path: string, files: FileSealer): DataKey[] {
   if (parsed.success) return parsed.data;
   throw new ClusterError(
     "internal",
-    `Cannot read ${path}: it is damaged; remove it if another manager can supply the keys, otherwise restore it. The file holds the keys that encrypt secrets`,
+    `Cannot read ${path}, which holds the keys that encrypt secrets: it is damaged; remove it if another manager can supply the keys, otherwise restore it`,
   );
 }
 

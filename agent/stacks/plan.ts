@@ -513,7 +513,7 @@ function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string
 function ownershipConflict(draft: Draft): ClusterError {
   return new ClusterError(
     "name-conflict",
-    `already exists and does not belong to stack ${draft.stack} (label ${STACK_LABEL}): remove it, or use a different name`,
+    `an object with this name already exists and does not belong to stack ${draft.stack} (label ${STACK_LABEL}): remove it, or use a different name`,
   );
 }
 
@@ -610,7 +610,7 @@ function checkNetworkUnchanged({ spec }: Network, wanted: NetworkCreate): void {
   if (!first) return;
   throw new ClusterError(
     "failed-precondition",
-    `cannot change ${first.path} of an existing network from ${JSON.stringify(first.from ?? null)} to ${JSON.stringify(first.to ?? null)}: set a new name (name: …) in the file to create a new network`,
+    `cannot change ${first.path} of an existing network from ${JSON.stringify(first.from ?? null)} to ${JSON.stringify(first.to ?? null)}: to create a new network instead, give it another "name:" in the Compose file`,
   );
 }
 
@@ -639,7 +639,7 @@ function warnOfIgnoredNetworkChanges(draft: Draft, { spec }: Network, wanted: Ne
     ({ path, from, to }) => `${path} is ${value(from)}, but the file has ${value(to)}`,
   );
   draft.warnings.push(
-    `network ${wanted.Name} cannot be changed and keeps its settings (${what.join("; ")}): set a new name (name: …) in the file to create a new network`,
+    `network ${wanted.Name} cannot be changed and keeps its settings (${what.join("; ")}): to create a new network instead, give it another "name:" in the Compose file`,
   );
 }
 
@@ -686,7 +686,7 @@ function checkDataUnchanged(vault: Vault, { id, spec }: Secret, data: string): v
   if (before.equals(Buffer.from(data, "base64"))) return;
   throw new ClusterError(
     "failed-precondition",
-    "cannot change the data of an existing secret or config: remove name: from the Compose file so that each version gets its own name, or use a new name",
+    'cannot change the data of an existing secret or config: change its "name:" key in the Compose file, or remove that key so that shoal generates a new name for each version',
   );
 }
 
@@ -695,7 +695,7 @@ function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): 
   if (from === to) return;
   throw new ClusterError(
     "failed-precondition",
-    `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)}: remove name: from the secret or config in the Compose file, or use a new name`,
+    `cannot change template_driver from ${JSON.stringify(from)} to ${JSON.stringify(to)} for an existing secret or config: change its "name:" key in the Compose file, or remove that key`,
   );
 }
 

@@ -181,10 +181,14 @@ export async function forwardToNode(
 ): Promise<Record<string, never>> {
   const session = sessionOf(request.nodeId);
   if (!session) {
-    throw new ClusterError("unavailable", "the node is not connected to the managers", {
-      retry: "later",
-      details: { hasNoSession: true },
-    });
+    throw new ClusterError(
+      "unavailable",
+      'the node is not connected to the managers; check its status with "docker node ls"',
+      {
+        retry: "later",
+        details: { hasNoSession: true },
+      },
+    );
   }
   try {
     return await sendStreamRequest(session, request);

@@ -107,7 +107,9 @@ export function createHostUpgrade(options: {
       throw refuse("the uploaded patch is missing or has the wrong SHA-256; run the upgrade again");
     }
     if (wish.base !== undefined && wish.base !== (await own())) {
-      throw refuse("the patch was made for a different binary than the one running on this host");
+      throw refuse(
+        "the uploaded patch was made for a different binary than the one running on this host; run the upgrade again",
+      );
     }
     await requireDiskSpace(dirname(path));
     const tried = trialBinaryPath(path, wish.sha256);
@@ -119,7 +121,8 @@ export function createHostUpgrade(options: {
         to: fresh,
         bytesMax: BINARY_BYTES_MAX,
       });
-      if (made !== wish.sha256) throw refuse("the unpacked binary has the wrong SHA-256");
+      if (made !== wish.sha256)
+        throw refuse("the unpacked binary has the wrong SHA-256; run the upgrade again");
       await requireCompatible(fresh, wish.level);
       rmSync(tried, { force: true });
       linkSync(fresh, tried);
@@ -203,7 +206,9 @@ async function requireDiskSpace(dir: string): Promise<void> {
   const neededBytes = size + RESERVE_BYTES;
   if (bavail * bsize >= neededBytes) return;
   const mb = (bytes: number) => Math.round(bytes / 1e6);
-  throw refuse(`${dir} has ${mb(bavail * bsize)} MB free, but ${mb(neededBytes)} MB are needed`);
+  throw refuse(
+    `not enough disk space: ${dir} has ${mb(bavail * bsize)} MB free, but ${mb(neededBytes)} MB are needed`,
+  );
 }
 
 /**

@@ -79,7 +79,7 @@ export function validateSubnet6(
   const lengthMax = prefixLengthMax(wish.subnet);
   if (prefixLength < PREFIX_LENGTH_MIN || prefixLength > lengthMax) {
     refuse(
-      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (it must be at least as large as the IPv4 subnet ${wish.subnet})`,
+      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (the IPv6 subnet needs at least as many addresses as the IPv4 subnet ${wish.subnet})`,
     );
   }
   const isIn = (block: string) => cidrs6Overlap(wish.subnet6, block);
@@ -87,7 +87,10 @@ export function validateSubnet6(
     refuse("link-local, multicast and loopback addresses cannot be used for a network");
   }
   const subnet6 = `${formatAddress6(range.first)}/${prefixLength}`;
-  const others = [...usedSubnets6(view), { name: "the mesh prefix", subnet: MESH_POOL6 }];
+  const others = [
+    ...usedSubnets6(view),
+    { name: "the mesh prefix (the nodes' internal addresses)", subnet: MESH_POOL6 },
+  ];
   for (const other of others) {
     if (!cidrs6Overlap(subnet6, other.subnet)) continue;
     throw new ClusterError(

@@ -141,7 +141,7 @@ export function checkFixedAddresses(
     if (!range || value <= range.first || value >= range.last || address === network.gateway) {
       throw new ClusterError(
         "invalid-argument",
-        `Cannot assign address ${address}: network "${network.spec.Name}" has ${network.subnet ?? "no subnet"} and its gateway is ${network.gateway ?? "none"}; choose another address in the subnet`,
+        `Cannot assign address ${address}: it is not a usable address of network "${network.spec.Name}" (subnet ${network.subnet ?? "none"}, gateway ${network.gateway ?? "none"}); choose another address in the subnet`,
       );
     }
     for (const other of view.services()) {

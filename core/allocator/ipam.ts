@@ -157,7 +157,8 @@ export function validateSubnet(
   const subnet = `${formatIpv4(range.first)}/${length}`;
   const meshPool = view.cluster()?.meshPool;
   const others = usedSubnets(view);
-  if (meshPool !== undefined) others.push({ name: "the mesh pool", subnet: meshPool });
+  if (meshPool !== undefined)
+    others.push({ name: "the mesh pool (the nodes' internal addresses)", subnet: meshPool });
   for (const other of others) {
     if (!blocksOverlap(range, mustParse(other.subnet))) continue;
     throw new ClusterError(

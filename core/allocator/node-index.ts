@@ -54,7 +54,7 @@ export function chooseMeshIdentities(view: ClusterView, count: number): NodeMesh
   if (addresses.length === 0) {
     throw new ClusterError(
       "failed-precondition",
-      `Cannot add a node: all addresses of the mesh pool ${pool} are in use by ${nodes.length} nodes; remove unused nodes`,
+      `Cannot add a node: all addresses of the mesh pool ${pool} are in use by ${nodes.length} nodes. Each node needs one internal address from this range; remove unused nodes`,
     );
   }
   return indexes.flatMap((index, at) => {
@@ -102,7 +102,7 @@ function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): 
     return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
   }
   if (clusterLevel(view) >= UNMARKED_PEERS_LEVEL) return undefined;
-  return `its current feature level allows only ${MARKED_INDEX_MAX}; all nodes are up to date, so the level will rise automatically: try again in a minute`;
+  return `the cluster allows only ${MARKED_INDEX_MAX} until it enables the features of the new shoal version, which happens automatically now that all nodes are up to date: try again in a minute`;
 }
 
 function newestOf(nodes: readonly NodeObject[]): NodeObject | undefined {

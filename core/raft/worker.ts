@@ -375,7 +375,7 @@ function handleEarly(
   }
   throw new ClusterError(
     "unavailable",
-    `Cannot handle the ${input.type} request: the Raft log is still being opened`,
+    `Cannot handle the ${input.type} request: this manager is still opening its Raft log; try again shortly`,
   );
 }
 

@@ -94,6 +94,6 @@ export function requireLevel(view: ClusterView, level: number, what: string): vo
       : "all managers are up to date, and the level will rise automatically within a minute";
   throw new ClusterError(
     "failed-precondition",
-    `Cannot use ${what} yet: it needs feature level ${level}, the cluster has level ${known}: ${hint}`,
+    `Cannot use ${what} yet, because the cluster has not enabled this feature (it needs feature level ${level}, the cluster has level ${known}): ${hint}`,
   );
 }

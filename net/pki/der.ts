@@ -29,7 +29,7 @@ export function readDerElement(bytes: Uint8Array, offset: number): DerElement {
   const fail = () =>
     new ClusterError(
       "invalid-argument",
-      `Invalid DER encoding at byte ${offset} of ${bytes.length}`,
+      `Cannot parse a certificate or certificate request: invalid DER encoding at byte ${offset} of ${bytes.length}`,
     );
   const tag = bytes[offset];
   const first = bytes[offset + 1];

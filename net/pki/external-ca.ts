@@ -153,10 +153,11 @@ function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptio
   const certificate = new X509Certificate(der ?? "");
   const refuse = (why: string) => new Error(`the issued certificate is not usable: ${why}`);
   if (!isIssuedBy(certificate, rootsOf(rootPem), nowMs)) {
-    throw refuse("it is not signed by the root CA, has expired or is not yet valid");
+    throw refuse("the certificate is not signed by the root CA, has expired or is not yet valid");
   }
   const key = createPublicKey({ key: Buffer.from(csrSpki), type: "spki", format: "der" });
-  if (!certificate.publicKey.equals(key)) throw refuse("its public key does not match the request");
+  if (!certificate.publicKey.equals(key))
+    throw refuse("its public key does not match the certificate signing request");
   const identity = identityOf(certificate);
   const isIt =
     identity?.nodeId === request.nodeId &&
@@ -167,7 +168,10 @@ function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptio
       `its subject is "${certificate.subject.replaceAll("\n", ", ")}", expected CN=${request.nodeId}, OU=${ROLE_UNITS[request.role]}, O=${request.clusterId}`,
     );
   }
-  if (certificate.ca) throw refuse("it is a CA certificate");
+  if (certificate.ca)
+    throw refuse(
+      "it is a CA certificate instead of a node certificate; correct the signing profile of the external CA",
+    );
   // Node's `keyUsage` property holds the extended key usages.
   const usages: readonly string[] = certificate.keyUsage ?? [];
   if (!USAGES.every((usage) => usages.includes(usage))) {

@@ -101,16 +101,17 @@ export function readRootCa(given: {
   const { namedCurve } = certificate.publicKey.asymmetricKeyDetails ?? {};
   if (namedCurve !== "prime256v1") {
     throw refuse(
-      `its key type is ${namedCurve ?? certificate.publicKey.asymmetricKeyType ?? "unknown"}, expected ECDSA P-256`,
+      `the certificate's key type is ${namedCurve ?? certificate.publicKey.asymmetricKeyType ?? "unknown"}, expected ECDSA P-256`,
     );
   }
-  if (!certificate.ca) throw refuse("it is not a CA certificate");
+  if (!certificate.ca)
+    throw refuse("the certificate is not a CA certificate (it lacks the basic constraint CA:TRUE)");
   if (!certificate.verify(certificate.publicKey)) {
-    throw refuse("it is not self-signed; intermediate CAs are not supported");
+    throw refuse("the certificate is not self-signed; intermediate CAs are not supported");
   }
   if (Date.parse(certificate.validTo) < given.nowMs + USER_ROOT_LIFETIME_MS_MIN) {
     throw refuse(
-      `it expires on ${certificate.validTo}, but must be valid for at least another year`,
+      `the certificate expires on ${certificate.validTo}, but must be valid for at least another year`,
     );
   }
   const certificatePem = encodePem("CERTIFICATE", certificate.raw);

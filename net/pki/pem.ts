@@ -23,7 +23,10 @@ export function decodeCertificates(pem: string): Uint8Array[] {
   const pattern = /-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----/g;
   const found = [...pem.matchAll(pattern)].map((match) => Buffer.from(match[1] ?? "", "base64"));
   if (found.length === 0) {
-    throw new ClusterError("invalid-argument", "The PEM data contains no certificate");
+    throw new ClusterError(
+      "invalid-argument",
+      'The PEM data contains no certificate: expected a "BEGIN CERTIFICATE" block',
+    );
   }
   return found;
 }

@@ -29,7 +29,11 @@ export function parseCertificate(pem: string): X509Certificate {
   try {
     return new X509Certificate(der ?? "");
   } catch (cause) {
-    throw new ClusterError("invalid-argument", "Failed to parse the certificate", { cause });
+    throw new ClusterError(
+      "invalid-argument",
+      "Failed to parse the certificate: it is not a valid X.509 certificate",
+      { cause },
+    );
   }
 }
 
@@ -172,6 +176,9 @@ function subjectDer(raw: Uint8Array): Uint8Array {
   const fields = tbs ? readDerChildren(raw, tbs) : [];
   const subject = fields[fields[0]?.tag === DER_TAGS.context0 ? 5 : 4];
   if (!subject)
-    throw new ClusterError("invalid-argument", "Failed to parse the certificate's subject");
+    throw new ClusterError(
+      "invalid-argument",
+      "Failed to parse the certificate's subject: the certificate has no subject field",
+    );
   return raw.subarray(subject.fullStart, subject.end);
 }

@@ -251,7 +251,7 @@ function createReceiver(
       refuse(
         new ClusterError(
           "invalid-argument",
-          `Cannot read a message of ${partsBytes} bytes: it exceeds the size limit`,
+          `Cannot read an RPC message of ${partsBytes} bytes from another node: it exceeds the size limit`,
         ),
       );
       return;

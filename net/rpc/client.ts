@@ -183,21 +183,21 @@ export async function fetchRootCa(options: {
     );
   }
   const refuse = (why: string) =>
-    new ClusterError(
-      "unauthenticated",
-      `Cannot use the node at ${addr}: its certificate is ${why}`,
-    );
+    new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${why}`);
   if (!leaf || !isSignedBy(leaf, [found.certificate])) {
-    throw refuse("not signed by the CA that it presented");
+    throw refuse("its certificate is not signed by the CA that it presented");
   }
   const ended = { endMs: Date.parse(leaf.validTo), nowMs: Date.now() };
   if (ended.nowMs > ended.endMs) {
     throw refuse(
-      `expired (${describeExpiry(ended)}). If this host's clock is wrong, correct it and join again`,
+      `its certificate has expired (${describeExpiry(ended)}). If this host's clock is wrong, correct it and join again`,
     );
   }
   const identity = identityOf(leaf);
-  if (identity?.role !== "manager") throw refuse("not a manager certificate");
+  if (identity?.role !== "manager")
+    throw refuse(
+      "its certificate is not a manager certificate; join through the address of a manager",
+    );
   return found.pem;
 }
 
@@ -214,7 +214,10 @@ export async function fetchPresentedCa(options: {
   const ca = presentedChain(socket).find((certificate) => certificate.ca);
   socket.destroy();
   if (ca) return encodePem("CERTIFICATE", ca.raw);
-  throw new ClusterError("unavailable", `The node at ${options.addr} presented no CA certificate`);
+  throw new ClusterError(
+    "unavailable",
+    `The node at ${options.addr} presented no CA certificate; check that the address belongs to a manager`,
+  );
 }
 
 /** Splits `host:port` or `[IPv6]:port`. The port defaults to 2377. */

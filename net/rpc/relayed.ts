@@ -157,7 +157,7 @@ export function createRelayed(options: {
         if (!nodes || !openSession || nodes.has(params.id)) {
           throw new ClusterError(
             "failed-precondition",
-            "Invalid relay-open request: relay-begin must come first, and each ID may be used only once",
+            'Cannot relay a node\'s session to the leader: the relaying manager sent "relay-open" without a preceding "relay-begin", or reused a connection ID',
           );
         }
         admit?.(params.peer, { level: params.level, role: "worker" });

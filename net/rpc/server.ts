@@ -176,7 +176,13 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     if (peer.nodeId === undefined) {
       unauthenticatedCount++;
       const timer = setTimeout(
-        () => owned.refuse(new ClusterError("deadline", "Unauthenticated connection timed out")),
+        () =>
+          owned.refuse(
+            new ClusterError(
+              "deadline",
+              "Unauthenticated connection timed out: a client without a node certificate may stay connected only briefly",
+            ),
+          ),
         limits.unauthenticatedLifeMs,
       );
       connection.onClose(() => {
@@ -227,7 +233,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       trust = next;
       const reason = new ClusterError(
         "unauthenticated",
-        "The cluster's root CA has changed, and this connection used a certificate from the old CA",
+        "The cluster's root CA has changed, and this connection used a certificate from the old CA; reconnect with a new certificate",
         { retry: "later" },
       );
       for (const { certificate, refuse } of open.values()) {

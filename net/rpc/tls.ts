@@ -89,12 +89,12 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
     }
   }
   const issuer = trust.authorities.find((authority) => isSignedBy(certificate, [authority]));
-  if (!issuer) throw refuse("it is not signed by this cluster's CA");
+  if (!issuer) throw refuse("the certificate is not signed by this cluster's CA");
   const identity = identityOf(certificate);
-  if (!identity) throw refuse("it is not a node certificate");
+  if (!identity) throw refuse("the certificate is not a node certificate");
   if (trust.clusterId !== undefined && identity.clusterId !== trust.clusterId) {
     throw refuse(
-      `it belongs to cluster "${identity.clusterId}", but this is cluster "${trust.clusterId}"`,
+      `the certificate belongs to cluster "${identity.clusterId}", but this is cluster "${trust.clusterId}"`,
     );
   }
   const { nodeId, clusterId, role } = identity;

@@ -199,7 +199,7 @@ describeLab("networks with IPv6", { hosts: 3, agents: true }, (made) => {
       const lines = lab.host(host).agentLog().split("\n");
       const wrong = lines.filter(
         (line) =>
-          line.includes("Failed to program the mesh") ||
+          line.includes("Failed to configure the overlay networks") ||
           (line.includes("Repaired drift") && /"(proxy|route|rule|address|neighbour):/.test(line)),
       );
       expect([host, wrong]).toEqual([host, []]);

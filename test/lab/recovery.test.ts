@@ -114,7 +114,7 @@ describeLab("recovery of one manager", { hosts: 4 }, (made) => {
       await waitFor("another leader", async () => (await leader(other)) !== full);
       // Poll, because the other managers may learn of the handover before the old leader logs it.
       await waitFor("its word of it", () =>
-        lab.host(full).agentLog().includes("Transferred leadership because disk space is low"),
+        lab.host(full).agentLog().includes("Transferred leadership to another manager"),
       );
       await write(full, "while-low");
       expect((await status(full)).node.error).toContain(`the file system of ${DATA_DIR} has`);

@@ -127,7 +127,7 @@ describeLab("shoal upgrade", { hosts: 3 }, (made) => {
       return stderr;
     };
     expect(await refusal("--to", "/no/such")).toContain('Cannot read --to "/no/such"');
-    expect(await refusal("--to", "/etc/hosts")).toContain("it is not a Linux binary");
+    expect(await refusal("--to", "/etc/hosts")).toContain("is not a Linux binary");
     expect(await refusal("--to", "/bin/true")).toContain("did not print a shoal version");
     expect(await refusal("--to", files.next, "--only", "h9")).toContain(
       '"h9" in --only was not found',

@@ -86,7 +86,7 @@ async function removeStaleSocket(path: string): Promise<void> {
     if (await isServed(path)) {
       throw new ClusterError(
         "in-use",
-        `Cannot listen on "${path}": another process is using this socket`,
+        `Cannot listen on "${path}": another process is using this socket. Stop that process, or choose another path`,
       );
     }
     await unlink(path).catch(ignoreMissing);
@@ -94,7 +94,7 @@ async function removeStaleSocket(path: string): Promise<void> {
   if (await lstat(path).catch(ignoreMissing)) {
     throw new ClusterError(
       "in-use",
-      `Cannot listen on "${path}": the path exists and is not a socket`,
+      `Cannot listen on "${path}": the path exists and is not a socket. Remove the file, or choose another path`,
     );
   }
 }

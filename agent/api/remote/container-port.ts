@@ -32,7 +32,10 @@ export function portRoute(engine: Engine, container: string, port: number): Forw
         containerSchema,
       );
       if (!found.State.Running)
-        throw new ClusterError("failed-precondition", "The container is not running");
+        throw new ClusterError(
+          "failed-precondition",
+          `Cannot connect to port ${port} of the container: the container is not running`,
+        );
       let reason = "the container is not attached to a network";
       for (const host of addressesOf(found)) {
         try {

@@ -44,7 +44,7 @@ export function createForwardedRequestServer(options: {
     if (method !== "GET" && method !== "HEAD") {
       log.info(
         { by: line.remoteAddress, method, call: `${call.kind}${call.rest}`, id: call.ref },
-        "Serving a container request forwarded by a manager",
+        "Handling a request for a container on this node, which a manager forwarded on behalf of a client",
       );
     }
     if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));

@@ -86,7 +86,7 @@ function readCaller(field: string): Caller {
     // connected to the private socket.
     throw new ClusterError(
       "forbidden",
-      `Permission denied: the ${CALLER_HEADER} header is malformed`,
+      `Permission denied: the ${CALLER_HEADER} header, which shoal sets internally to identify the user, is malformed`,
       { cause },
     );
   }

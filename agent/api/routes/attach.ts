@@ -235,7 +235,7 @@ async function attach(
     if (IPv4Address && given.address !== "" && given.address !== IPv4Address) {
       throw new ClusterError(
         "not-implemented",
-        `Cannot assign address ${IPv4Address} on network ${ref}: the leader's version of shoal is too old; upgrade it or remove --ip`,
+        `Cannot assign address ${IPv4Address} on network ${ref}: the leader's version of shoal is too old to assign static addresses; upgrade the leader or remove --ip`,
       );
     }
     await refuseMissingConfig(context, given.configFrom);

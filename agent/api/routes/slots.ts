@@ -165,7 +165,7 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
   throw new ClusterError(
     "failed-precondition",
-    `cannot move slot ${slot} of ${service.spec.Name} without a target node, because its current node ${nodeName(node)} is still available: specify the node to move it to`,
+    `cannot move slot ${slot} of ${service.spec.Name} without a target node, because its current node ${nodeName(node)} is still available: specify the node to move it to (--node)`,
   );
 }
 
@@ -178,12 +178,11 @@ function refuseUnschedulableMove(
   wish: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
 ): void {
   const { service, slot, node, nowMs } = wish;
-  const what = `slot ${slot} of ${service.spec.Name} cannot move`;
   const wait = waitOf(view, service);
   if (wait) {
     throw new ClusterError(
       "failed-precondition",
-      `${what} now: the new task would have to wait for a dependency (${wait.message}). Try again later, or use --force to move the slot anyway`,
+      `slot ${slot} of ${service.spec.Name} cannot move now: the new task would have to wait for a dependency (${wait.message}). Try again later, or use --force to move the slot anyway`,
     );
   }
   const all = moveVerdicts(view, service, slot, nowMs);
@@ -193,7 +192,7 @@ function refuseUnschedulableMove(
   if (!nearest)
     throw new ClusterError(
       "failed-precondition",
-      `${what}: no node is available. Check the nodes with "docker node ls"`,
+      `slot ${slot} of ${service.spec.Name} cannot move: no node is available. Check the nodes with "docker node ls"`,
     );
   const { hostname } = nearest;
   const where = node ? `to ${hostname}` : `to any node; the best candidate is ${hostname}`;
@@ -202,7 +201,7 @@ function refuseUnschedulableMove(
   const better = open.length > 0 ? `. Suitable nodes: ${open.slice(0, NAMES_MAX).join(", ")}` : "";
   throw new ClusterError(
     "failed-precondition",
-    `${what} ${where}: ${why.join("; ")}${better}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
+    `slot ${slot} of ${service.spec.Name} cannot move ${where}: ${why.join("; ")}${better}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
   );
 }
 
@@ -210,11 +209,10 @@ function refuseUnschedulableMove(
 function refuseForgetting(view: ClusterView, service: Service, slot: number): void {
   const tasks = view.tasksByService(service.id);
   const { Name } = service.spec;
-  const what = `slot ${slot} of ${Name} cannot be forgotten`;
   if (desiredSlots(service, tasks).has(slot)) {
     throw new ClusterError(
       "failed-precondition",
-      `${what}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
+      `cannot release slot ${slot} of ${Name}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
     );
   }
   const task = tasks.find((one) => one.slot === slot);
@@ -227,7 +225,7 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
       : "try again when it has stopped";
   throw new ClusterError(
     "failed-precondition",
-    `${what}: its task ${taskName(task)} is ${task.status.state}${where}; ${fix}`,
+    `cannot release slot ${slot} of ${Name}: its task ${taskName(task)} is ${task.status.state}${where}; ${fix}`,
   );
 }
 

@@ -421,7 +421,7 @@ async function deploy(
       if (options.Token !== "" && options.Token !== plan.token) {
         throw new ClusterError(
           "name-conflict",
-          `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan`,
+          `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan with "shoal stack plan" and deploy with its token`,
         );
       }
       return { actions: plan.actions, answer: renderPlan(plan) };

@@ -134,5 +134,8 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
  */
 async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
   await ports.read((view) => view.index);
-  throw new ClusterError("unavailable", "This manager is not ready yet: try again");
+  throw new ClusterError(
+    "unavailable",
+    "Cannot upgrade other nodes yet: this manager is not ready; try again in a few seconds",
+  );
 }

@@ -57,7 +57,7 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
   if (flags.client !== undefined && !NAME.test(flags.client)) {
     throw invalid(
       `a certificate with --client "${flags.client}"`,
-      "use letters, digits, dots, dashes, underscores",
+      "a user name may contain only letters, digits, dots, dashes and underscores",
     );
   }
   const access = accessOf(flags);
@@ -109,7 +109,10 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
 function accessOf({ role, access = "all", client }: ApiCertificateFlags): Access {
   if (role === undefined) return access;
   if (client === undefined) {
-    throw invalid(`a certificate with --role ${role}`, "a role needs a user; pass --client NAME");
+    throw invalid(
+      `a certificate with --role ${role}`,
+      "a role applies only to a user certificate; pass --client NAME",
+    );
   }
   const found = ACCESSES.find((level) => roleName(level) === role);
   if (found !== undefined) return found;

@@ -75,7 +75,9 @@ function addInspectionCommands(program: Command): void {
     );
 
   withEndpoint(program.command("ui"))
-    .description("Open the web console on this machine: alerts, logs, shells and actions")
+    .description(
+      "Open the web console on this machine, to see alerts and logs, open shells, and manage services and nodes",
+    )
     .option("--read-only", "Disable all actions in the console that change the cluster")
     .option("--port <number>", "Port on 127.0.0.1; 0 selects a free port", "0")
     .action((flags: UiFlags, command: Command) =>
@@ -92,13 +94,13 @@ function addInspectionCommands(program: Command): void {
     .argument("[name]", "Show only events of this service, node, stack or other object")
     .option(
       "--since <time>",
-      "Show events since a time (14:00), a date or a duration ago (90m)",
+      "Show events since this time: a time of day (14:00), a date, or a duration before now (90m)",
       "24h",
     )
     .option("--until <time>", "Show events until this time, in the same format as --since")
     .option(
       "--at <time>",
-      "Show services and nodes as they were at this time, and the changes since",
+      "Show the state of services and nodes at this past time, and what has changed since then",
     )
     .option("--json", "Print JSON")
     .action((name: string | undefined, flags: EventFlags, command: Command) =>
@@ -132,8 +134,13 @@ function addInspectionCommands(program: Command): void {
 function addSocketAndNetworkCommands(program: Command): void {
   program
     .command("host-socket")
-    .description("Serve the cluster API on the default Docker socket")
-    .option("--release", "Return the default Docker socket to the Docker Engine")
+    .description(
+      "Serve the cluster API on the default Docker socket, so that the docker CLI reaches shoal without -H",
+    )
+    .option(
+      "--release",
+      "Undo the takeover: let the Docker Engine serve the default Docker socket again",
+    )
     .option("--engine <path>", "Path of the Docker Engine's socket", DEFAULT_ENGINE)
     .option("--socket <path>", "Path of shoal's API socket", DEFAULT_SOCKET)
     .action((flags: { release?: boolean; engine: string; socket: string }) =>
@@ -180,10 +187,15 @@ function addSocketAndNetworkCommands(program: Command): void {
 
 function addAdministrationCommands(program: Command): void {
   withEndpoint(program.command("upgrade"))
-    .description("Upgrade shoal on the cluster's hosts, in a rolling update; run it on a manager")
+    .description(
+      "Upgrade shoal on the cluster's hosts in a rolling update; run this command on a manager",
+    )
     .requiredOption("--to <file>", "Path of the new shoal binary")
     .option("--only <host...>", "Upgrade only these hosts (names or IDs)")
-    .option("--dry-run", "Print the upgrade order without changing anything")
+    .option(
+      "--dry-run",
+      "Print the order in which the hosts would be upgraded, without changing anything",
+    )
     .action((flags: UpgradeFlags, command: Command) =>
       runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
         const { upgradeCluster } = await import("./upgrade.ts");
@@ -196,7 +208,7 @@ function addAdministrationCommands(program: Command): void {
     .description("Manage the key that encrypts secrets at rest");
   withEndpoint(vault.command("rotate"))
     .description("Rotate the key that encrypts secrets; run it on a manager")
-    .option("--detach", "Do not wait for the rotation to finish")
+    .option("--detach", "Return at once instead of waiting for the key rotation to finish")
     .action((flags: { detach?: boolean }, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { rotateVault } = await import("./vault.ts");
@@ -221,7 +233,10 @@ function addAdministrationCommands(program: Command): void {
         "Older form of --role; the levels correspond to viewer, operator, deployer and admin",
       ).choices(ACCESSES),
     )
-    .option("--stack <name...>", "Limit the user to these stacks (not for the admin role)")
+    .option(
+      "--stack <name...>",
+      "Limit the user's access to these stacks (cannot be combined with the admin role)",
+    )
     .option("--days <number>", "Validity of the certificates in days", "365")
     .action((given: string | undefined, flags: ApiCertificateFlags) =>
       orExit(async () => {
@@ -240,7 +255,7 @@ function addAdministrationCommands(program: Command): void {
     )
     .option(
       "--passphrase-file <file>",
-      "Encrypt the backup with the first line of this file (default with autolock: the unlock key)",
+      "Encrypt the backup, using the first line of this file as the passphrase (default: the unlock key, if autolock is on)",
     )
     .action((flags: { output?: string; passphraseFile?: string }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
@@ -280,7 +295,7 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
   program
     .command("wipe", { hidden: true })
     .description(
-      "Remove the containers, networks and firewall rules that remain on this host from a cluster it was in",
+      "Clean up a host that has left a cluster: remove its leftover containers, networks and firewall rules",
     )
     .option("--data-dir <dir>", "The agent's data directory", DEFAULT_DATA_DIR)
     .option("--socket <path>", `The agent's socket (default: ${DEFAULT_SOCKET})`)
@@ -301,7 +316,9 @@ function addSlotCommands(program: Command): void {
       "Manage the slots of a stateful service: its numbered replicas, each pinned to a node",
     );
   withEndpoint(slots.command("ls"))
-    .description("List the slots with their pinned nodes and addresses")
+    .description(
+      "List the slots (numbered replicas) of a stateful service, with the node and IP addresses that each is pinned to",
+    )
     .argument("<service>")
     .action((service: string, _flags: unknown, command: Command) =>
       runWithClient(command, "reads", async (api) => {
@@ -310,13 +327,15 @@ function addSlotCommands(program: Command): void {
       }),
     );
   withEndpoint(slots.command("move"))
-    .description("Pin a slot to another node; its volumes are not moved")
+    .description(
+      "Move a slot (a numbered replica of a stateful service) to another node; its volumes are not moved",
+    )
     .argument("<service>")
     .argument("<slot>", "Slot number")
     .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
     .option(
       "--force",
-      "Move the slot even if the node cannot run it now; the task then waits until the node can",
+      "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
     )
     .action(
       (
@@ -331,7 +350,9 @@ function addSlotCommands(program: Command): void {
         }),
     );
   withEndpoint(slots.command("forget"))
-    .description("Release the pinned node and addresses of a slot that was scaled down")
+    .description(
+      "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",
+    )
     .argument("<service>")
     .argument("<slot>", "Slot number")
     .action((service: string, slot: string, _flags: unknown, command: Command) =>
@@ -381,7 +402,10 @@ function addStackCommands(program: Command): void {
     ),
   )
     .argument("[name]")
-    .option("--token <token>", 'Token from "stack plan": apply exactly that plan, or fail')
+    .option(
+      "--token <token>",
+      'Token printed by "shoal stack plan": deploy only if the changes are still exactly those in that plan',
+    )
     .action(
       (
         given: string | undefined,
@@ -402,7 +426,7 @@ function addStackCommands(program: Command): void {
     .argument("<name>")
     .option(
       "--revision <number>",
-      "Revision to restore (default: the latest revision that differs from the current one)",
+      "Stack revision to roll back to (default: the most recent one that differs from the current revision)",
     )
     .option("--plan", "Show the changes without applying them")
     .option(...WITH_REGISTRY_AUTH)
@@ -424,7 +448,7 @@ function addStackCommands(program: Command): void {
     .description("Show a stack's services, states and revisions")
     .argument("<name>")
     .option("--files", "Print the Compose files as they were deployed")
-    .option("--revision <number>", "With --files: the revision to print")
+    .option("--revision <number>", "Revision whose Compose files are printed; use with --files")
     .option("--json", "Print JSON")
     .action(
       (

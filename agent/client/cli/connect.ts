@@ -34,6 +34,6 @@ export function localSocket(command: string, flags: EndpointFlags): string {
   if (selectedBy === undefined) return flags.socket ?? DEFAULT_SOCKET;
   throw new ClusterError(
     "failed-precondition",
-    `"shoal ${command}" acts only on this host, but ${selectedBy} selects ${targetName(target)}. Run it on that host, or pass --socket ${DEFAULT_SOCKET} to act on this one`,
+    `"shoal ${command}" acts only on this host, but ${selectedBy} selects ${targetName(target)}. Run the command on that host, or pass --socket ${DEFAULT_SOCKET} to act on this one`,
   );
 }

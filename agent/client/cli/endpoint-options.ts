@@ -47,7 +47,7 @@ export function withEndpoint(command: Command): Command {
     .option("--context <name>", CONTEXT_HELP)
     .option(
       "--socket <path>",
-      `Path of shoal's API socket, such as ${DEFAULT_SOCKET}; overrides every other endpoint`,
+      `Path of shoal's API socket, such as ${DEFAULT_SOCKET}; takes precedence over --host, --context and the DOCKER_* variables`,
     );
 }
 

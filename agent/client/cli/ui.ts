@@ -24,7 +24,7 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
   const shown = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });
   print(shown.link());
   print(
-    "The link works once, on this machine only. Press Enter for a new link, or Ctrl-C to stop.",
+    "The link can be opened only once, and only on this machine. Press Enter for a new link, or Ctrl-C to stop.",
   );
   process.stdin.on("data", () => print(shown.link()));
   // Ignore errors on standard input, so that the console keeps running when started without a terminal.

@@ -116,7 +116,7 @@ async function checkBinaryLocally(
     throw new ClusterError("invalid-argument", `Cannot upgrade to "${path}": ${why}`);
   };
   const architecture = architectureOf(bytes);
-  if (architecture === undefined) refuse("it is not a Linux binary for x86-64 or arm64");
+  if (architecture === undefined) refuse("the file is not a Linux binary for x86-64 or arm64");
   if (architecture !== ownArchitecture()) return;
   const version = await readBinaryVersion(resolve(path)).catch((error: unknown) => {
     if (error instanceof ClusterError) return refuse(error.message);
@@ -124,7 +124,7 @@ async function checkBinaryLocally(
   });
   if (version && version.level < level) {
     refuse(
-      `it is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
+      `this shoal version is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
     );
   }
 }
@@ -296,7 +296,9 @@ async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed):
     print(`${name}: starting the new binary`);
   }
   if (site.isLocking && host.role === "manager") {
-    print(`${name}: will restart locked; run "docker swarm unlock" on it to continue`);
+    print(
+      `${name}: this manager will be locked after its restart, because autolock is on; run "docker swarm unlock" on it to continue the upgrade`,
+    );
   }
   await activateBinary(site, host, wish);
   await waitUntilReady(site, host);

@@ -26,7 +26,8 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
     () => true,
     () => false,
   );
-  if (isServed) refuse(`An agent is running on ${socket}: stop it first`);
+  if (isServed)
+    refuse(`Cannot wipe this host while a shoal agent is running on ${socket}: stop it first`);
   if (existsSync(join(dataDir, "node.json")) && !isForced) {
     refuse(
       `This host is in a cluster (${dataDir}/node.json). Leave the cluster first, or pass --force to delete the host's containers and cluster state`,
@@ -39,7 +40,7 @@ export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<vo
   if (before.containers.length > 0 && !isForced) {
     const names = before.containers.map(({ name }) => name).join(" ");
     refuse(
-      `This host still has containers from a cluster of which it has no record. Pass --force to remove them, or run: docker -H unix://${engine} rm -f ${names}`,
+      `This host still has containers from a cluster, but the agent's data directory has no record of them. Pass --force to remove them, or run: docker -H unix://${engine} rm -f ${names}`,
     );
   }
   const log = createLogger("error");

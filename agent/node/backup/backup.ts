@@ -153,7 +153,8 @@ function splitBody(body: Uint8Array, format: number): Omit<Backup, "header"> {
   const end = body.indexOf(0x0a);
   const line = new TextDecoder().decode(body.subarray(0, Math.max(0, end)));
   const dataKeys = dataKeysSchema.safeParse(parsed(line));
-  if (end < 0 || !dataKeys.success) throw damaged("its data keys are unreadable");
+  if (end < 0 || !dataKeys.success)
+    throw damaged("the encryption keys for secrets that it contains are unreadable");
   return { dataKeys: dataKeys.data, snapshot: body.subarray(end + 1) };
 }
 

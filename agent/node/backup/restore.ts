@@ -167,7 +167,10 @@ export function writeLogFromState(
   }
   const { index, rows } = decodeSnapshot(data);
   if (!rows.some(({ table }) => table === "cluster")) {
-    throw new ClusterError("failed-precondition", "its state.db contains no cluster");
+    throw new ClusterError(
+      "failed-precondition",
+      "this manager's database (state.db) contains no cluster",
+    );
   }
   // Continue at a much higher index, so that object versions from the lost part of the log are never reused.
   const next = index + INDEX_GAP;

@@ -231,7 +231,7 @@ function createTimeEstimate(ports: ClockDeps) {
       // Usually a full disk. The previously stored time is still a valid lower bound.
       log.warn(
         { err: String(cause) },
-        "Failed to write pki/last-time, which is used to detect a wrong clock after a restart",
+        "Failed to save the current time to pki/last-time. The file is used to detect a wrong system clock after a restart",
       );
     }
   };
@@ -295,7 +295,7 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
       if (!(failure instanceof ClusterError)) throw failure;
       log.debug(
         { addr, err: failure.message },
-        "Failed to get a CA-signed timestamp from a manager to check this host's clock",
+        "Failed to check this host's clock: could not get the current time from a manager",
       );
     }
     const pauseMs = backOffMs(unprovenCount++, PROOF_PAUSE_MS_MIN, PROOF_PAUSE_MS_MAX);

@@ -199,7 +199,10 @@ export function updateIdentityBestEffort(
     life.deps.files.saveIdentity(identity);
   } catch (error) {
     if (!isSystemError(error)) throw error;
-    life.log.warn({ err: error.message }, "Failed to write node.json; will retry");
+    life.log.warn(
+      { err: error.message },
+      "Failed to save this node's cluster membership and addresses to node.json; will retry",
+    );
     const again = () => {
       if (member.identity === identity) updateIdentityBestEffort(life, member, identity);
     };

@@ -78,7 +78,7 @@ export async function forceDamaged(
   if (isAlive) {
     throw new ClusterError(
       "failed-precondition",
-      "Cannot force a new cluster: the other managers have a leader and a quorum, and this manager's Raft state is about to be rebuilt from them; wait for the rebuild, or stop them first",
+      "Cannot force a new cluster: the other managers still have a leader and a quorum, and this manager is about to rebuild its Raft state from them. Wait for the rebuild, or stop the other managers first",
     );
   }
   const former = others.map(({ nodeId }) => nodeId);

@@ -71,7 +71,10 @@ export async function joinCluster(
     }
     await session.waitConnected(JOIN_TIMEOUT_MS);
   } catch (error) {
-    life.log.warn({ err: String(error) }, "Join timed out and continues in the background");
+    life.log.warn(
+      { err: String(error) },
+      "Joining the cluster timed out; the attempt continues in the background",
+    );
     const { trouble } = life.now;
     throw new ClusterError(
       "unavailable",

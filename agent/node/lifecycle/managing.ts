@@ -238,7 +238,10 @@ function followLevel(
   const level = parts.manager.readLocal(ports.levels.of);
   if (level === parts.level) return;
   parts.level = level;
-  log.info({ featureLevel: level }, "Cluster feature level changed");
+  log.info(
+    { featureLevel: level },
+    "The cluster's feature level changed; it determines which shoal features all managers support",
+  );
   for (const connection of parts.server.connections()) {
     if (connection.peer.role === "manager" && connection.level < level) connection.close();
   }

@@ -72,7 +72,7 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
   const failed = (error: unknown) =>
     log.debug(
       { err: String(error) },
-      "Failed to report the names of attached containers to the managers, for DNS on overlay networks",
+      "Failed to report the names of this node's standalone containers to the managers; other nodes cannot resolve these names yet",
     );
 
   const syncSoon = async () => {

@@ -110,11 +110,17 @@ export function startAttachments(options: {
       () => {},
     );
     await told;
-    log.info({ addresses: free.map(({ use }) => use) }, "Released unused overlay addresses");
+    log.info(
+      { addresses: free.map(({ use }) => use) },
+      "Released overlay network IP addresses that this node's standalone containers no longer use",
+    );
   };
   const notYet = (error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
-    log.debug({ err: error.message }, "Failed to release overlay addresses; will retry");
+    log.debug(
+      { err: error.message },
+      "Failed to release overlay network IP addresses that this node's standalone containers no longer use; will retry",
+    );
   };
   let isReleasing = false;
   const check = () => {

@@ -180,12 +180,12 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "repaired")
       log.warn(
         { what: output.what },
-        "Repaired drift in the overlay networks' kernel state: it no longer matched what shoal had configured",
+        "Repaired drift: restored overlay network routes, devices or firewall rules that were changed or removed outside shoal",
       );
     else
       log.error(
         { err: output.message },
-        "Failed to program the mesh (the overlay networks' routes and firewall rules) into the kernel",
+        "Failed to configure the overlay networks' routes and firewall rules in the kernel",
       );
   });
   const stopBoth = () =>

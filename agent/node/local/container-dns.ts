@@ -96,7 +96,10 @@ export function startContainerDns(options: {
       const problems = await options.publish(containers);
       known = containers;
       for (const problem of problems.filter((one) => !reported.has(one))) {
-        log.warn({ err: problem }, "A container may fail to resolve names on its overlay networks");
+        log.warn(
+          { err: problem },
+          "Failed to set up DNS for a standalone container, so it may not resolve names on its overlay networks",
+        );
       }
       reported = new Set(problems);
     } catch (error) {

@@ -56,7 +56,7 @@ export function startEncryptionReport(options: {
           if (!(error instanceof ClusterError)) throw error;
           options.log.debug(
             { err: error.message },
-            "Failed to report this node's support for encrypted networks to the leader; will retry",
+            "Failed to tell the leader whether this node supports encrypted networks; will retry",
           );
           later(RETRY_MS);
         },

@@ -43,7 +43,7 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
     await rm(ports.dir, { recursive: true, force: true }).catch((error: unknown) => {
       ports.log.warn(
         { err: reasonOf(error) },
-        "Failed to remove the cached image layers after this host stopped sharing images with other hosts",
+        "Image sharing between nodes is now off on this host, but removing its cached image layers failed",
       );
     });
   };

@@ -66,7 +66,7 @@ export function createLastContact(options: {
         // The disk may be read-only. This is harmless for now, because the time is used only while disconnected.
         options.log.warn(
           { err: String(cause) },
-          "Failed to remove pki/alone-since (the time of the last manager contact) after reconnecting to the managers",
+          "Reconnected to the managers, but failed to remove pki/alone-since, the file that records when contact with them was lost",
         );
       }
     },
@@ -83,7 +83,7 @@ export function createLastContact(options: {
       } catch (cause) {
         options.log.warn(
           { err: String(cause) },
-          "Failed to write the time of the last manager contact to pki/alone-since",
+          "Failed to record when this node lost contact with the managers (file pki/alone-since)",
         );
       }
     },

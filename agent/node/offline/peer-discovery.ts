@@ -94,7 +94,10 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
       to?.send(JSON.stringify(message), port, address);
     } catch (error) {
       // There may be no route yet. The periodic announcement is repeated, so only log the failure.
-      log.debug({ err: String(error), to: address }, "Failed to send a peer discovery message");
+      log.debug(
+        { err: String(error), to: address },
+        "Failed to send a UDP message that nodes use to discover each other's changed addresses",
+      );
     }
   };
   const hear = (data: Buffer, from: string) => {
@@ -167,7 +170,7 @@ export function startPeerDiscovery(ports: PeerDiscoveryDeps): PeerDiscovery {
     } catch (error) {
       log.warn(
         { err: String(error), port },
-        "Failed to open the UDP port on which peers announce address changes",
+        "Failed to open the UDP port on which other nodes announce changes of their IP addresses",
       );
     }
     await tell();

@@ -134,7 +134,7 @@ function startRound(ports: PeerHealthDeps): Round {
       if (!(error instanceof ClusterError)) throw error;
       log.debug(
         { node: nodeId, err: error.message },
-        "Failed to connect to a peer node to exchange task health",
+        "Failed to connect to another node to exchange task health, which nodes do directly while no manager is reachable",
       );
       if (failures > 0 && !isConnectionRefused(error) && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
@@ -158,7 +158,7 @@ function startRound(ports: PeerHealthDeps): Round {
     const near = nearest(self, peers);
     log.info(
       { neighbours: near.length },
-      "No manager is reachable: exchanging task health with peers",
+      "No manager is reachable: exchanging task health with peers (other nodes) directly, to keep load balancing up to date",
     );
     for (const peer of near) void dial(peer).catch(crash);
     discovery = startPeerDiscovery({
@@ -197,7 +197,7 @@ function startRound(ports: PeerHealthDeps): Round {
           if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
             throw new ClusterError(
               "unauthenticated",
-              "Connection rejected: the calling node used an older certificate than on an earlier connection, so it may run from an old copy of its disk",
+              "Connection rejected: the calling node used an older certificate than on an earlier connection. Its host may have been restored from an old copy of its disk",
             );
           }
         },
@@ -209,7 +209,7 @@ function startRound(ports: PeerHealthDeps): Round {
       if (!(error instanceof ClusterError)) throw error;
       log.warn(
         { err: error.message },
-        "Failed to listen for task health reports from peers (other nodes), which are used while no manager is reachable",
+        "Failed to listen for task health reports from other nodes. These reports keep load balancing up to date while no manager is reachable",
       );
     }
   };

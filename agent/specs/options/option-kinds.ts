@@ -32,7 +32,10 @@ const LIST_LENGTH_MAX = 1_000;
 
 /** Signals invalid syntax. The caller replaces the message with the label's name and the expected syntax. */
 function invalidSyntax(): never {
-  throw new ClusterError("invalid-argument", "invalid option syntax");
+  throw new ClusterError(
+    "invalid-argument",
+    "invalid value for a container option: it does not match the option's syntax",
+  );
 }
 
 export const flag: OptionKind<boolean> = {

@@ -155,7 +155,10 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
   const open = () => c.socket(AF_NETLINK, SOCK_RAW_CLOEXEC, protocol);
   const socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   if (socket < 0) {
-    throw new ClusterError("unavailable", "Cannot open a netlink socket: run as root");
+    throw new ClusterError(
+      "unavailable",
+      "Cannot open a netlink socket to configure networking: run the agent as root",
+    );
   }
   const timeout = Buffer.alloc(16);
   timeout.writeBigInt64LE(BigInt(RECEIVE_TIMEOUT_S));
@@ -200,7 +203,7 @@ export function inNamespace(path: string, make: () => number): number {
       if (setns(there, CLONE_NEWNET) !== 0) {
         throw new ClusterError(
           "unavailable",
-          `Cannot enter network namespace ${path}: run as root`,
+          `Cannot enter network namespace ${path}: run the agent as root`,
         );
       }
       try {

@@ -22,7 +22,7 @@ function setLevel(level: number): void {
   if (cluster) lab.ports.put("cluster", { ...cluster, level });
 }
 const refusal = (label: string) =>
-  `Cannot use label ${label} yet: it needs feature level 2, the cluster has level 1: install this version of shoal on beta, or remove managers that are permanently offline; the level then rises automatically`;
+  `Cannot use label ${label} yet, because the cluster has not enabled this feature (it needs feature level 2, the cluster has level 1): install this version of shoal on beta, or remove managers that are permanently offline; the level then rises automatically`;
 const create = (Name: string, Labels: Record<string, string>) =>
   lab.call("POST", "/services/create", serviceSpec({ Name, Labels }));
 const updateService = (id: string, set: Record<string, unknown>) => {

@@ -92,7 +92,7 @@ describe("pullBlob()", () => {
 
   test.each([1_000, 1_001])("fails if the source keeps sending %d wrong bytes", async (size) => {
     const failure = await failureOf(pull(() => Buffer.alloc(size)));
-    expect(failure.message).toContain(`does not match sha256:${ID}`);
+    expect(failure.message).toContain(`does not match its expected digest sha256:${ID}`);
     expect(readdirSync(dir)).toEqual([]);
   });
 });

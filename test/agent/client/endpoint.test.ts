@@ -198,7 +198,9 @@ describe("resolveEndpoint()", () => {
   test("never falls back to this host when the selection is unusable", () => {
     addContext("plain", { Host: "tcp://m1:2375" });
     addContext("hostless", {});
-    expect(() => resolve({ context: "gone" })).toThrow('Docker context "gone": it does not exist');
+    expect(() => resolve({ context: "gone" })).toThrow(
+      'Docker context "gone": the context does not exist',
+    );
     expect(() => resolve({ context: "plain" })).toThrow("requires a client certificate");
     expect(() => resolve({ context: "hostless" })).toThrow("has no Docker endpoint");
     expect(() => resolve({ context: "named", host: "m1" })).toThrow("both --host and --context");

@@ -85,7 +85,7 @@ test("a removed node is rejected, and a worker may not propose", async () => {
     "is not part of this cluster any more",
   );
   expect((await refusalOf(leaderOver([worker], [worker]).propose())).message).toContain(
-    "Only managers can propose",
+    "only managers can change the cluster state",
   );
 });
 
@@ -119,7 +119,7 @@ test("an expired certificate from an old disk copy is not renewed", async () => 
   const leader = leaderOver([], [certified(last)]);
   const failure = await refusalOf(leader.renewExpired({ key: "k1", atMs: 0 }));
   expect(failure.code).toBe("forbidden");
-  expect(failure.message).toContain("host runs from an old copy of its disk");
+  expect(failure.message).toContain("host was probably restored from an old copy of its disk");
 });
 
 test("a node that has left is rejected, whichever certificate it presents", async () => {

@@ -113,7 +113,7 @@ test("join tokens cannot be swapped, or decrypted without their key", () => {
   const swapped = { worker: tokens.manager, manager: tokens.worker };
   expect(() => openTokens(vault, aCluster({ joinTokens: swapped }))).toThrow("Failed to decrypt");
   expect(() => openTokens(aVault(), aCluster({ joinTokens: tokens }))).toThrow(
-    "does not have data key",
+    "does not have encryption key",
   );
 });
 

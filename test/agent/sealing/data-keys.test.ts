@@ -211,7 +211,7 @@ test("the next key is not used until a majority, and every manager that is up, h
   // A manager that was offline encrypts nothing until it has the key.
   steps.start(2);
   follow();
-  expect(() => vaultOf(2).seal("a", new Uint8Array(1))).toThrow("does not have the data key");
+  expect(() => vaultOf(2).seal("a", new Uint8Array(1))).toThrow("has not received the key");
   steps.learn(2);
   expect(vaultOf(2).seal("a", new Uint8Array(1))).toStartWith(`${nextId}.`);
 });

@@ -126,5 +126,5 @@ test("a value that cannot be decrypted is omitted and reported without its conte
   expect(sent.put.map((item) => item.key)).toEqual(["task/t1"]);
   expect(JSON.stringify(sent)).not.toContain("sealed:");
   expect(failures).toHaveLength(2);
-  expect(failures.join()).toContain("does not have data key");
+  expect(failures.join()).toContain("does not have encryption key");
 });

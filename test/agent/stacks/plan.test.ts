@@ -346,7 +346,7 @@ describe("planStack()", () => {
     const made = await deploy(other);
     expect([made.warnings, told(made)]).toEqual([
       [
-        'network shop_n cannot be changed and keeps its settings (Labels.a is unset, but the file has "b"; Gateway is "10.99.7.1", but the file has "10.99.7.9"; IPRange is unset, but the file has "10.99.7.128/25"): set a new name (name: …) in the file to create a new network',
+        'network shop_n cannot be changed and keeps its settings (Labels.a is unset, but the file has "b"; Gateway is "10.99.7.1", but the file has "10.99.7.9"; IPRange is unset, but the file has "10.99.7.128/25"): to create a new network instead, give it another "name:" in the Compose file',
       ],
       ["keep network shop_n"],
     ]);
@@ -404,7 +404,7 @@ describe("planStack()", () => {
       { type: "update", table: "service", id, set: { spec: { ...spec, Labels: {} } } },
     ]);
     expect(refusal(model())).toContain(
-      "service shop_web: already exists and does not belong to stack shop",
+      "service shop_web: an object with this name already exists and does not belong to stack shop",
     );
   });
 

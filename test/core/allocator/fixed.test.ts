@@ -85,9 +85,9 @@ describe("checkFixedAddresses()", () => {
     [{ "": "10.0.1.5" }, "fine"],
     [{ net: "10.0.1.6" }, "fine"],
     [{ other: "10.0.1.5" }, 'not attached to network "other"'],
-    [{ "": "10.0.1.1" }, "its gateway is 10.0.1.1"],
-    [{ "": "10.0.1.7" }, "has 10.0.1.0/29"],
-    [{ "": "10.0.2.5" }, "has 10.0.1.0/29"],
+    [{ "": "10.0.1.1" }, "gateway 10.0.1.1)"],
+    [{ "": "10.0.1.7" }, "subnet 10.0.1.0/29"],
+    [{ "": "10.0.2.5" }, "subnet 10.0.1.0/29"],
   ])("for %j reports: %s", (addresses, text) => {
     expect(check(addresses)).toContain(text);
   });

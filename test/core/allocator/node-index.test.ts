@@ -82,9 +82,7 @@ describe("chooseMeshIdentities()", () => {
       const many = full.map(({ level: __, ...rest }) => rest);
       expect(() => indexes(many, 1)).toThrow(/ and 4090 more, or remove/);
       // Until the feature level is raised, a 0.1.0 node could still join.
-      expect(() => indexes(full, 1, 1)).toThrow(
-        "the level will rise automatically: try again in a minute",
-      );
+      expect(() => indexes(full, 1, 1)).toThrow("all nodes are up to date: try again in a minute");
     });
   });
 });

@@ -29,7 +29,7 @@ describe("feature levels", () => {
   test("a feature that needs a higher level is refused, naming the outdated managers and the fix", () => {
     const rows = rowsOf(manager("m1", 1, 2), manager("m2", 2), manager("m3", 3));
     expect(() => requireLevel(rows, 2, "this")).toThrow(
-      "Cannot use this yet: it needs feature level 2, the cluster has level 1: install this version of shoal on host-m2, host-m3, or remove managers that are permanently offline; the level then rises automatically",
+      "Cannot use this yet, because the cluster has not enabled this feature (it needs feature level 2, the cluster has level 1): install this version of shoal on host-m2, host-m3, or remove managers that are permanently offline; the level then rises automatically",
     );
     applyOrThrow(rows, { type: "update", table: "cluster", id: "c1", set: { level: 2 } });
     expect(() => requireLevel(rows, 2, "this")).not.toThrow();

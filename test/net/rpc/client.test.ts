@@ -144,7 +144,7 @@ describe("fetchRootCa()", () => {
       nowMs: Date.now() - 7_200_000,
       lifetimeMs: 3_600_000,
     });
-    expect((await fetchFailure(await serve(expired))).message).toContain("is expired");
+    expect((await fetchFailure(await serve(expired))).message).toContain("has expired");
     const addr = await show(manager.certificatePem, manager.keyPem);
     expect((await fetchFailure(addr)).message).toContain("presented: none");
   });

@@ -131,7 +131,7 @@ test("a slot can be forgotten once it is scaled down and its task has stopped", 
   expect(await forget(2)).toEqual([
     400,
     expect.stringContaining(
-      "slot 2 of db cannot be forgotten: it is still in use. Scale the service down (docker service scale db=1), or move the slot to another node (shoal slots move db 2",
+      "cannot release slot 2 of db: it is still in use. Scale the service down (docker service scale db=1), or move the slot to another node (shoal slots move db 2",
     ),
   ]);
   const leaving = makeTask(db, "t3", { slot: 3, desiredState: "remove" });

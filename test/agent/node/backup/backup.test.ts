@@ -152,7 +152,7 @@ describe("backup file", () => {
     const refused = await restoreCluster({ backup: without, addresses, nowMs: 1, random }).catch(
       String,
     );
-    expect(refused).toContain("does not have data key");
+    expect(refused).toContain("does not have encryption key");
   });
 
   test("is refused when a bit of it has changed or its end is missing", async () => {
