@@ -57,6 +57,9 @@ if [ "$scope" = tests ]; then
   need etcd-client etcdctl
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
+  # These build and boot the lab's systemd hosts. Neither changes the machine's init system.
+  need debootstrap debootstrap
+  need systemd-container systemd-nspawn
   # The resolver test builds a musl program, but only if a compiler is already installed.
   if command -v gcc >/dev/null 2>&1; then need musl-tools musl-gcc; fi
   # A kernel with IPVS for the tests that need one; Debian builds it for this architecture only.

@@ -108,7 +108,36 @@ let createdCount = 0;
  * `createLab` does.
  * @throws {Error} when the name is taken or a step fails. A partly created lab is removed.
  */
-export async function createLab(options: LabOptions = {}): Promise<Lab> {
+export function createLab(options: LabOptions = {}): Promise<Lab> {
+  const progress = options.onProgress ?? (() => {});
+  return createLabNetwork(options, async (lab) => {
+    const { dir } = lab;
+    const imageTar = makeImageTar(dir);
+    await storageDriver(dir);
+    const engine = options.engine ?? (process.env["SHOAL_LAB_ENGINE"] || undefined);
+    for (const host of lab.hosts) await host.exchangeEngine(engine);
+    await Promise.all(lab.hosts.map((host) => host.startHolder()));
+    progress("engines");
+    await Promise.all(lab.hosts.map((host) => host.startDockerd()));
+    progress("image lab:latest");
+    const tarPath = await imageTar;
+    await Promise.all(lab.hosts.map((host) => loadImage(host.engineSocket(), tarPath)));
+    if (options.agents === true) {
+      progress("agents");
+      await Promise.all(lab.hosts.map((host) => host.startAgent()));
+    }
+    return lab;
+  });
+}
+
+/**
+ * Creates a lab's directory and network, and calls `startHosts`. Like {@link createLab}, it removes the lab if a step
+ * fails.
+ */
+export async function createLabNetwork<T>(
+  options: LabOptions,
+  startHosts: (lab: Lab) => Promise<T>,
+): Promise<T> {
   const hostCount = options.hosts ?? 3;
   if (!Number.isInteger(hostCount) || hostCount < 1 || hostCount > HOST_COUNT_MAX) {
     throw new Error(`Cannot create a lab of ${hostCount} hosts: use 1 to ${HOST_COUNT_MAX}`);
@@ -137,22 +166,9 @@ export async function createLab(options: LabOptions = {}): Promise<Lab> {
     await placeBinary(dir, options.binary ?? DEFAULT_BINARY, options.agents ?? false);
     progress(`network of ${hostCount} hosts and a client`);
     await makeFabric(name, hostCount);
-    const imageTar = makeImageTar(dir);
-    await storageDriver(dir);
-    const engine = options.engine ?? (process.env["SHOAL_LAB_ENGINE"] || undefined);
-    for (const host of lab.hosts) await host.exchangeEngine(engine);
-    await Promise.all(lab.hosts.map((host) => host.startHolder()));
-    progress("engines");
-    await Promise.all(lab.hosts.map((host) => host.startDockerd()));
-    progress("image lab:latest");
-    const tarPath = await imageTar;
-    await Promise.all(lab.hosts.map((host) => loadImage(host.engineSocket(), tarPath)));
-    if (options.agents === true) {
-      progress("agents");
-      await Promise.all(lab.hosts.map((host) => host.startAgent()));
-    }
+    const started = await startHosts(lab);
     writeState(dir, { ...state, isComplete: true });
-    return lab;
+    return started;
   } catch (error) {
     await removeLab(name).catch(() => []);
     throw error;
