@@ -388,8 +388,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a proposal is sent again without the barrier",
     simulator: "cluster",
     file: "agent/manager/proposer.ts",
-    find: "    const settled = settleBy(attempt.deadlineMs).then((isSettled) => {",
+    find: "    const settled = waitForBarrier(attempt.deadlineMs).then((isSettled) => {",
     replace:
-      "    const settled = standing.waitForChange(LEADER_POLL_MS).then((isSettled = true) => {",
+      "    const settled = membership.waitForChange(LEADER_POLL_MS).then((isSettled = true) => {",
   },
 ];

@@ -12,9 +12,9 @@ import { responseFilter } from "./routes/response-filter.ts";
 
 /** Creates the app with all routes. Tests call it through `app.request()`. */
 export function createApp(
-  ports: ApiDeps,
+  deps: ApiDeps,
   upgrade?: HostUpgrade,
-  context: ApiContext = createContext(ports, upgrade),
+  context: ApiContext = createContext(deps, upgrade),
 ): Hono {
   return createRouter(context, ALL_ROUTES, responseFilter(context));
 }

@@ -16,13 +16,13 @@ const STARTUP_ROOTS = new Set(STARTUP_ROUTES.map(({ path }) => rootOf(path)));
  * Creates an API app that serves the startup routes itself, and loads the full app only when another route is
  * requested. Its responses are identical to those of the full app.
  */
-export function createFirstApp(ports: ApiDeps, upgrade?: HostUpgrade): App {
-  const context = createContext(ports, upgrade);
+export function createFirstApp(deps: ApiDeps, upgrade?: HostUpgrade): App {
+  const context = createContext(deps, upgrade);
   const startup = createRouter(context, STARTUP_ROUTES);
   let full: Promise<App> | undefined;
   const load = async () => {
     const { createApp } = await import("./app.ts");
-    return createApp(ports, upgrade, context);
+    return createApp(deps, upgrade, context);
   };
   return {
     fetch: async (request) => {

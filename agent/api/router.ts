@@ -28,9 +28,9 @@ const BODY_BYTES_MAX = 5 * 1024 * 1024;
 const MANAGER_ROOTS = new Set(["nodes", "services", "tasks", "secrets", "configs"]);
 const MANAGER_PREFIXES = ["/shoal/v1/stacks", "/shoal/v1/services"];
 
-export function createContext(ports: ApiDeps, upgrade?: HostUpgrade): ApiContext {
-  const engine = createEngine(ports.engineSocket, () => ports.nowMs());
-  return { ports, engine, upgrade, serialize: createSerialQueue() };
+export function createContext(deps: ApiDeps, upgrade?: HostUpgrade): ApiContext {
+  const engine = createEngine(deps.engineSocket, () => deps.nowMs());
+  return { deps, engine, upgrade, serialize: createSerialQueue() };
 }
 
 /** Creates an app that serves `routes`. `filter` is middleware that runs around their handlers. */
@@ -39,7 +39,7 @@ export function createRouter(
   routes: readonly ServedRoute[],
   filter?: Hono,
 ): Hono {
-  const { ports, engine } = context;
+  const { deps, engine } = context;
   // Routes are written without the version prefix, which is optional.
   const app = new Hono({
     getPath: (request) => withoutListSlash(splitVersion(request.url).path),
@@ -47,29 +47,29 @@ export function createRouter(
 
   app.use(async (c, next) => {
     // End JSON responses with a newline, as Go's encoder does.
-    const line = (value: unknown, status?: ContentfulStatusCode) =>
+    const jsonWithNewline = (value: unknown, status?: ContentfulStatusCode) =>
       c.body(`${JSON.stringify(value)}\n`, status, { "Content-Type": "application/json" });
     // The cast drops the response types that only Hono's RPC client uses.
-    c.json = line as unknown as typeof c.json;
+    c.json = jsonWithNewline as unknown as typeof c.json;
     const { version, path } = splitVersion(c.req.url);
-    let known: EngineVersion | undefined;
+    let engineVersion: EngineVersion | undefined;
     try {
-      known = await engine.version();
+      engineVersion = await engine.version();
     } catch (error) {
       // Cluster routes work without the engine. Routes that need it report the failure themselves.
       if (!(error instanceof ClusterError)) throw error;
     }
-    if (known) {
-      c.header("Api-Version", known.ApiVersion);
-      c.header("Server", `Docker/${known.Version} (linux)`);
-      c.header("Docker-Experimental", String(known.Experimental ?? false));
+    if (engineVersion) {
+      c.header("Api-Version", engineVersion.ApiVersion);
+      c.header("Server", `Docker/${engineVersion.Version} (linux)`);
+      c.header("Docker-Experimental", String(engineVersion.Experimental ?? false));
     }
     c.header("Ostype", "linux");
     // Skip the version check for container reads and volume creation. The engine handles them, and may support older
     // API versions than shoal does.
-    const isEngines = isContainerRead(c.req.method, c.req.url) || path === "/volumes/create";
-    if (version !== undefined && known && !path.startsWith("/shoal/") && !isEngines) {
-      checkVersion(version, known.ApiVersion);
+    const isEngineRoute = isContainerRead(c.req.method, c.req.url) || path === "/volumes/create";
+    if (version !== undefined && engineVersion && !path.startsWith("/shoal/") && !isEngineRoute) {
+      checkVersion(version, engineVersion.ApiVersion);
     }
     const isRead = c.req.method === "GET" || c.req.method === "HEAD";
     const mark: ReadMark = {};
@@ -81,15 +81,15 @@ export function createRouter(
 
   app.use(limitBodies(routes));
 
-  // On a node that is not a manager, reject manager-only paths before any other validation. `ports.read` throws the
+  // On a node that is not a manager, reject manager-only paths before any other validation. `deps.read` throws the
   // "not a manager" error there.
   app.use(async (c, next) => {
-    const local = ports.localNode();
+    const local = deps.localNode();
     const { path } = splitVersion(c.req.url);
-    const isManagers =
+    const isManagerOnly =
       MANAGER_ROOTS.has(rootOf(path)) || MANAGER_PREFIXES.some((prefix) => path.startsWith(prefix));
-    if ((!local.isManager || local.state !== "active") && isManagers) {
-      await ports.read((view) => view.index);
+    if ((!local.isManager || local.state !== "active") && isManagerOnly) {
+      await deps.read((view) => view.index);
     }
     await next();
   });
@@ -108,7 +108,7 @@ export function createRouter(
   app.onError((error, c) => {
     // A broken invariant must crash the process instead of becoming an error response.
     if (error instanceof AssertionError) crash(error);
-    if (!(error instanceof ClusterError)) ports.reportBug(`${c.req.method} ${c.req.path}`, error);
+    if (!(error instanceof ClusterError)) deps.reportBug(`${c.req.method} ${c.req.path}`, error);
     const { status, message } = renderProblem(error);
     return c.json({ message }, status);
   });

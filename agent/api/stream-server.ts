@@ -44,34 +44,36 @@ async function respond(app: App, request: IncomingMessage, response: ServerRespo
   let reader:
     | { read(): Promise<{ done: boolean; value?: Uint8Array }>; cancel(): Promise<void> }
     | undefined;
-  let isGone = false;
+  let isDisconnected = false;
   let wake: (() => void) | undefined;
-  const gone = () => {
-    isGone = true;
+  const onDisconnect = () => {
+    isDisconnected = true;
     wake?.();
     // Cancelling ends a pending read and stops the producer.
     reader?.cancel().catch(() => undefined);
   };
-  const mayGoOn = () => !isGone;
-  response.on("close", gone);
-  response.on("error", gone);
+  const isConnected = () => !isDisconnected;
+  response.on("close", onDisconnect);
+  response.on("error", onDisconnect);
   response.on("drain", () => wake?.());
-  const made = await app.fetch(new Request(`http://shoal${request.url ?? "/"}`, { headers }));
-  reader = made.body?.getReader();
+  const appResponse = await app.fetch(
+    new Request(`http://shoal${request.url ?? "/"}`, { headers }),
+  );
+  reader = appResponse.body?.getReader();
   // The client may have disconnected while the handler ran.
-  if (isGone || response.destroyed) {
-    gone();
+  if (isDisconnected || response.destroyed) {
+    onDisconnect();
     return;
   }
-  response.writeHead(made.status, Object.fromEntries(made.headers));
+  response.writeHead(appResponse.status, Object.fromEntries(appResponse.headers));
   response.flushHeaders();
-  while (reader && mayGoOn()) {
+  while (reader && isConnected()) {
     const { done, value } = await reader.read();
-    if (done || !mayGoOn()) break;
+    if (done || !isConnected()) break;
     if (response.write(value)) continue;
     await new Promise<void>((resolve) => {
       wake = resolve;
     });
   }
-  if (mayGoOn()) response.end();
+  if (isConnected()) response.end();
 }

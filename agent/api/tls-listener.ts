@@ -99,16 +99,17 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
   const { host, files, upstreams } = options;
   let context = readContext(files);
   const periodMs = options.reloadPeriodMs ?? RELOAD_PERIOD_MS;
-  let told = "";
-  const tell = (message: string) => {
-    if (message !== told) options.onProblem?.(message);
-    told = message;
+  let lastLogged = "";
+  const reportProblem = (message: string) => {
+    if (message !== lastLogged) options.onProblem?.(message);
+    lastLogged = message;
   };
-  let endToldAtMs = Number.NEGATIVE_INFINITY;
-  const tellEnd = () => {
+  let expiryWarnedAtMs = Number.NEGATIVE_INFINITY;
+  const warnIfExpiring = () => {
     const text = certificateExpiryWarning(context.end, Date.now());
-    if (text === undefined || performance.now() - endToldAtMs < EXPIRY_WARNING_PERIOD_MS) return;
-    endToldAtMs = performance.now();
+    if (text === undefined || performance.now() - expiryWarnedAtMs < EXPIRY_WARNING_PERIOD_MS)
+      return;
+    expiryWarnedAtMs = performance.now();
     options.onProblem?.(text);
   };
   /**
@@ -116,18 +117,18 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
    * that one client cannot flood the log.
    */
   const refused = new Set<string>();
-  const refuse = (socket: TLSSocket, why: string) => {
+  const refuse = (socket: TLSSocket, reason: string) => {
     const address = socket.remoteAddress ?? "";
     socket.destroy();
     if (refused.has(address) || refused.size >= LOGGED_ADDRESSES_MAX) return;
     refused.add(address);
-    options.onProblem?.(`Refused API client ${address}: ${why}`);
+    options.onProblem?.(`Refused API client ${address}: ${reason}`);
   };
-  const frontFor = createRoleEnforcer(upstreams, requiredRole, options.limits);
-  const room = createConnectionLimiter();
+  const upstreamsFor = createRoleEnforcer(upstreams, requiredRole, options.limits);
+  const limiter = createConnectionLimiter();
   const sockets = new Set<TLSSocket>();
   const handshakes = new Map<TLSSocket, Timer>();
-  const settle = (socket: TLSSocket) => {
+  const endHandshake = (socket: TLSSocket) => {
     clearTimeout(handshakes.get(socket));
     handshakes.delete(socket);
   };
@@ -145,22 +146,22 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
       sockets.delete(socket);
-      settle(socket);
+      endHandshake(socket);
     });
   };
   const onSecure = (socket: TLSSocket) => {
     if (socket.destroyed) return;
-    settle(socket);
-    const refusal = rejectionReasonOf(socket, context.authorities);
-    if (refusal !== undefined) {
-      refuse(socket, refusal);
+    endHandshake(socket);
+    const rejection = rejectionReasonOf(socket, context.authorities);
+    if (rejection !== undefined) {
+      refuse(socket, rejection);
       return;
     }
     socket.setNoDelay(true);
     socket.setKeepAlive(true, KEEP_ALIVE_MS);
     const certificate = certificateOf(socket);
     const caller = certificate && callerOfCertificate(certificate);
-    if (caller) serveClient(socket, frontFor(caller), room);
+    if (caller) serveClient(socket, upstreamsFor(caller), limiter);
     else socket.destroy();
   };
 
@@ -183,30 +184,30 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     );
     server.listen(options.port, host, resolve);
   });
-  server.on("error", (error) => tell(`The API's TLS listener failed: ${error.message}`));
+  server.on("error", (error) => reportProblem(`The API's TLS listener failed: ${error.message}`));
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : options.port;
 
-  tellEnd();
+  warnIfExpiring();
   const reload = setInterval(() => {
     refused.clear();
     try {
       const next = readContext(files);
       if (next.key !== context.key) server.setSecureContext(next.options);
       context = next;
-      told = "";
+      lastLogged = "";
     } catch (error) {
       // This also catches the TLS library's errors about an unusable certificate.
-      tell(
+      reportProblem(
         `Failed to reload the API certificates; the previous ones stay in use: ${reasonOf(error)}`,
       );
     }
-    tellEnd();
+    warnIfExpiring();
     for (const socket of sockets) {
-      const refusal = handshakes.has(socket)
+      const rejection = handshakes.has(socket)
         ? undefined
         : rejectionReasonOf(socket, context.authorities);
-      if (refusal !== undefined) refuse(socket, refusal);
+      if (rejection !== undefined) refuse(socket, rejection);
     }
   }, periodMs);
   reload.unref();
@@ -231,22 +232,22 @@ export function superviseTlsListener(
   options: TlsListenerOptions,
   log: Pick<Logger, "info" | "warn" | "error">,
 ): { certificateEnd(): ApiCertificateExpiry | undefined; close(): Promise<void> } {
-  let front: TlsListener | undefined;
+  let listener: TlsListener | undefined;
   let timer: Timer | undefined;
   let isClosed = false;
-  let told = "";
+  let lastLogged = "";
   const onProblem = (message: string) => log.warn({ component: "api" }, message);
   const start = async () => {
     try {
-      front = await startTlsListener({ ...options, onProblem });
+      listener = await startTlsListener({ ...options, onProblem });
       log.info(
-        { component: "api", host: options.host, port: front.port },
+        { component: "api", host: options.host, port: listener.port },
         "Serving the API over TLS",
       );
     } catch (error) {
       const message = reasonOf(error);
-      if (message !== told) log.error({ component: "api" }, message);
-      told = message;
+      if (message !== lastLogged) log.error({ component: "api" }, message);
+      lastLogged = message;
       if (!isClosed) timer = setTimeout(attempt, RELOAD_PERIOD_MS);
     }
   };
@@ -256,12 +257,12 @@ export function superviseTlsListener(
   };
   attempt();
   return {
-    certificateEnd: () => front?.certificateEnd(),
+    certificateEnd: () => listener?.certificateEnd(),
     close: async () => {
       isClosed = true;
       clearTimeout(timer);
       await attempts;
-      await front?.close();
+      await listener?.close();
     },
   };
 }
@@ -287,14 +288,14 @@ function readContext(files: ApiTlsFiles) {
     }
   };
   const authorities = parse("tlscacert", ca);
-  const [own] = parse("tlscert", cert);
+  const [serverCertificate] = parse("tlscert", cert);
   let key: ReturnType<typeof createPrivateKey>;
   try {
     key = createPrivateKey(keyPem);
   } catch (cause) {
     throw unusable("tlskey", files.tlskey, "the file is not an unencrypted PEM private key", cause);
   }
-  if (own?.checkPrivateKey(key) !== true) {
+  if (serverCertificate?.checkPrivateKey(key) !== true) {
     throw unusable(
       "tlskey",
       files.tlskey,
@@ -304,7 +305,7 @@ function readContext(files: ApiTlsFiles) {
   return {
     key: [ca, cert, keyPem].join("\n"),
     authorities,
-    end: earliestExpiry(files, own, authorities),
+    end: earliestExpiry(files, serverCertificate, authorities),
     options: {
       cert,
       key: keyPem,
@@ -324,17 +325,17 @@ function readContext(files: ApiTlsFiles) {
  */
 function earliestExpiry(
   files: ApiTlsFiles,
-  own: X509Certificate,
+  serverCertificate: X509Certificate,
   authorities: readonly X509Certificate[],
 ): ApiCertificateExpiry {
-  const endOf = ({ validTo }: X509Certificate) => Date.parse(validTo);
-  const server = { notAfterMs: endOf(own), path: files.tlscert };
-  const ca = { notAfterMs: Math.max(...authorities.map(endOf)), path: files.tlscacert };
+  const expiryOf = ({ validTo }: X509Certificate) => Date.parse(validTo);
+  const server = { notAfterMs: expiryOf(serverCertificate), path: files.tlscert };
+  const ca = { notAfterMs: Math.max(...authorities.map(expiryOf)), path: files.tlscacert };
   return ca.notAfterMs < server.notAfterMs ? ca : server;
 }
 
-function unusable(option: string, path: string, why: string, cause?: unknown): ClusterError {
-  return new ClusterError("invalid-argument", `Cannot use --${option} "${path}": ${why}`, {
+function unusable(option: string, path: string, reason: string, cause?: unknown): ClusterError {
+  return new ClusterError("invalid-argument", `Cannot use --${option} "${path}": ${reason}`, {
     cause,
   });
 }

@@ -28,10 +28,10 @@ import { type LocalRequest, removeReplacedNode } from "./take-over.ts";
 const MARKER_FILE = "formed";
 const PEERS_MAX = 15;
 /** Interval between polls of the peers. Jitter is added so that hosts do not poll in lockstep. */
-const ROUND_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 /** Initial back-off after a failed join or init. It doubles, because every attempt may create a node object. */
-const FAILURE_PAUSE_MS = 2_000;
-const FAILURE_PAUSE_MS_MAX = 300_000;
+const BACKOFF_MS_MIN = 2_000;
+const BACKOFF_MS_MAX = 300_000;
 
 export type BootstrapOptions = {
   /** The managers' host names or IPv4 addresses. The first host in the list initializes the cluster. */
@@ -111,20 +111,20 @@ export function wasInCluster(dataDir: string): boolean {
 
 export function createBootstrap(options: BootstrapOptions): Bootstrap {
   const { peers, key, role, log } = options;
-  const markPath = join(options.dataDir, MARKER_FILE);
+  const markerPath = join(options.dataDir, MARKER_FILE);
   const bootId = randomUUID();
   const peersDigest = peersDigestOf(peers);
   /** The entry of `peers` that is this host, once known. */
   let self: string | undefined;
   let failureCount = 0;
-  let why: string | undefined;
-  let lastSaid = "";
+  let waitReason: string | undefined;
+  let lastLogged = "";
   let isStopped = false;
   let timer: Timer | undefined;
   let running: Promise<void> = Promise.resolve();
 
-  const wasMember = () => existsSync(markPath);
-  const port = createBootstrapListener({
+  const wasMember = () => existsSync(markerPath);
+  const listener = createBootstrapListener({
     key,
     random: options.random,
     answer: () => ({
@@ -135,18 +135,18 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
     }),
   });
   /** Opens or closes the listener for bootstrap requests. After `stop` has been called, the listener stays closed. */
-  const setListening = (isWanted: boolean) => port.setListening(isWanted && !isStopped);
-  const mark = () => {
-    if (!wasMember()) writeAtomically(markPath, "", 0o600);
+  const setListening = (shouldListen: boolean) => listener.setListening(shouldListen && !isStopped);
+  const writeMarker = () => {
+    if (!wasMember()) writeAtomically(markerPath, "", 0o600);
   };
-  const say = (text: string | undefined) => {
-    why = text;
-    if (text === undefined || text === lastSaid) return;
-    lastSaid = text;
+  const setWaitReason = (text: string | undefined) => {
+    waitReason = text;
+    if (text === undefined || text === lastLogged) return;
+    lastLogged = text;
     log.info({ component: "bootstrap" }, text);
   };
 
-  const round = async (node: BootstrapNode) => {
+  const pollPeers = async (node: BootstrapNode) => {
     await setListening(true);
     const reports = await Promise.all(
       peers.map((addr) => queryPeer(addr, key, { bootId, peersDigest })),
@@ -155,60 +155,64 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
     self = ownReports({ bootId }, reports)[0]?.addr;
     if (isStopped) return;
     if (decision.type === "wait") {
-      say(`Automatic bootstrap is waiting: ${decision.why}`);
+      setWaitReason(`Automatic bootstrap is waiting: ${decision.why}`);
       return;
     }
-    const advertised = options.advertiseAddr ?? (await addressOf(decision.self));
-    const own = advertised === undefined ? {} : { AdvertiseAddr: advertised };
+    const advertised = options.advertiseAddr ?? (await advertiseAddressOf(decision.self));
+    const advertise = advertised === undefined ? {} : { AdvertiseAddr: advertised };
     failureCount += 1;
     if (decision.type === "found") {
       await rejectAmbiguousName(decision.self);
-      await node.init(own);
+      await node.init(advertise);
       log.info(
         { component: "bootstrap", peers },
         "Initialized a new cluster, because all hosts in --cluster-peers responded and none is in a cluster yet",
       );
     } else {
-      await node.join({ ...own, RemoteAddrs: decision.addrs, JoinToken: decision.token });
+      await node.join({ ...advertise, RemoteAddrs: decision.addrs, JoinToken: decision.token });
     }
     failureCount = 0;
   };
 
-  /** Runs `step`, and logs a ClusterError instead of throwing it. The step is retried at the next poll. */
-  const told = async (what: string, step: () => Promise<void>) => {
+  /**
+   * Runs `step`. If it throws a ClusterError, records the error as the reason for waiting. The next poll retries the
+   * step.
+   */
+  const tryStep = async (failureText: string, step: () => Promise<void>) => {
     try {
       await step();
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      say(`Automatic bootstrap ${what}: ${error.message}`);
+      setWaitReason(`Automatic bootstrap ${failureText}: ${error.message}`);
     }
   };
 
   const run = async (node: BootstrapNode, request: LocalRequest) => {
     const { state, isManager } = node.localNode();
     if (state === "inactive" && !wasMember()) {
-      await told("failed and will retry", () => round(node));
+      await tryStep("failed and will retry", () => pollPeers(node));
       // The node has an ID even if its join is still running in the background.
-      const { nodeId, isManager: isOne } = node.localNode();
+      const { nodeId, isManager: joinedAsManager } = node.localNode();
       if (nodeId === undefined) return;
-      mark();
-      if (isOne) await removeReplacedNode(request, nodeId, { isStopped: () => isStopped, log });
+      writeMarker();
+      if (joinedAsManager)
+        await removeReplacedNode(request, nodeId, { isStopped: () => isStopped, log });
     } else if (state === "inactive") {
       // Keep listening after leaving a cluster, because bootstrapping peers wait for a response from every host.
-      say(undefined);
-      await told("cannot tell its peers that this host has left its cluster", () =>
+      setWaitReason(undefined);
+      await tryStep("cannot tell its peers that this host has left its cluster", () =>
         setListening(true),
       );
     } else {
       await setListening(false);
-      say(undefined);
-      if (state === "active" || isManager) mark();
+      setWaitReason(undefined);
+      if (state === "active" || isManager) writeMarker();
     }
   };
 
   return {
     start: (node, request) => {
-      const again = () => {
+      const poll = () => {
         running = run(node, request)
           .catch((error: unknown) => {
             const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
@@ -219,28 +223,28 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
           })
           .then(() => {
             if (isStopped) return;
-            const pauseMs =
+            const delayMs =
               failureCount === 0
-                ? ROUND_MS
-                : backOffMs(failureCount, FAILURE_PAUSE_MS, FAILURE_PAUSE_MS_MAX);
-            timer = setTimeout(again, pauseMs * (0.75 + Math.random() / 2));
+                ? POLL_INTERVAL_MS
+                : backOffMs(failureCount, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
+            timer = setTimeout(poll, delayMs * (0.75 + Math.random() / 2));
           });
       };
-      again();
+      poll();
     },
     answer: async (sealed, tokens) => {
       const { number } = openRequest(key, sealed);
       const answer = { number, bootId, peersDigest, tokens: await tokens() };
       return sealResponse(key, { ...answer, state: "member" });
     },
-    waitReason: () => why,
+    waitReason: () => waitReason,
     releasePort: () => setListening(false),
     stop: async () => {
       isStopped = true;
       clearTimeout(timer);
       await setListening(false);
       // Do not wait long for a join in progress; stopping the node aborts it.
-      await Promise.race([running, Bun.sleep(ROUND_MS)]);
+      await Promise.race([running, Bun.sleep(POLL_INTERVAL_MS)]);
     },
   };
 }
@@ -250,10 +254,10 @@ export function createBootstrap(options: BootstrapOptions): Bootstrap {
  * undefined if the name resolves to a loopback address, as a host's own name does on Debian. Init and join then fall
  * back to the host's only address.
  */
-async function addressOf(peer: string | undefined): Promise<string | undefined> {
+async function advertiseAddressOf(peer: string | undefined): Promise<string | undefined> {
   if (peer === undefined) return undefined;
   const { host, port } = splitAddress(peer);
-  const [address] = await addressesOf(host);
+  const [address] = await resolveHost(host);
   return address === undefined || isLoopback(address) ? undefined : `${address}:${port}`;
 }
 
@@ -262,30 +266,30 @@ async function addressOf(peer: string | undefined): Promise<string | undefined> 
  * hosts with that name would each create a separate cluster.
  * @throws {ClusterError} with code `failed-precondition` if the check fails.
  */
-async function rejectAmbiguousName(founder: string): Promise<void> {
-  const { host } = splitAddress(founder);
-  const addresses = await addressesOf(host);
-  const refuse = (why: string) =>
+async function rejectAmbiguousName(firstPeer: string): Promise<void> {
+  const { host } = splitAddress(firstPeer);
+  const addresses = await resolveHost(host);
+  const ambiguityError = (reason: string) =>
     new ClusterError(
       "failed-precondition",
-      `Cannot initialize the cluster: the first entry of --cluster-peers (${founder}) ${why}. Use a name or IP address that belongs to exactly one host`,
+      `Cannot initialize the cluster: the first entry of --cluster-peers (${firstPeer}) ${reason}. Use a name or IP address that belongs to exactly one host`,
     );
-  if (addresses.length > 1) throw refuse(`resolves to ${addresses.join(" and ")}`);
-  const [own = ""] = hostname().split(".");
-  const isOwnName = host.split(".")[0] === own;
+  if (addresses.length > 1) throw ambiguityError(`resolves to ${addresses.join(" and ")}`);
+  const [shortHostname = ""] = hostname().split(".");
+  const isOwnName = host.split(".")[0] === shortHostname;
   if (addresses.some(isLoopback) && !isOwnName)
-    throw refuse("is a loopback address, which every host has");
+    throw ambiguityError("is a loopback address, which every host has");
 }
 
 /**
  * Resolves a host name to its IPv4 addresses.
  * @throws {ClusterError} with code `unavailable` if the lookup fails.
  */
-async function addressesOf(host: string): Promise<string[]> {
+async function resolveHost(host: string): Promise<string[]> {
   if (isIP(host) !== 0) return [host];
   try {
-    const found = await lookup(host, { family: 4, all: true });
-    return [...new Set(found.map(({ address }) => address))];
+    const records = await lookup(host, { family: 4, all: true });
+    return [...new Set(records.map(({ address }) => address))];
   } catch (cause) {
     const text = reasonOf(cause);
     throw new ClusterError(

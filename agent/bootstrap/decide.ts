@@ -19,19 +19,19 @@ export type BootstrapDecision =
   | { type: "join"; addrs: string[]; token: string; self?: string }
   | { type: "wait"; why: string };
 
-/** Decides whether to initialize, join or wait. `me` holds this agent's boot ID, role and peer list digest. */
+/** Decides whether to initialize, join or wait. `local` holds this agent's boot ID, role and peer list digest. */
 export function decideBootstrap(
-  me: { bootId: string; peersDigest: string; role: BootstrapRole },
+  local: { bootId: string; peersDigest: string; role: BootstrapRole },
   reports: readonly PeerReport[],
 ): BootstrapDecision {
-  const own = ownReports(me, reports);
+  const own = ownReports(local, reports);
   const self = own[0]?.addr;
   if (own.length > 1) {
     return wait(
       `"${own.map(({ addr }) => addr).join('" and "')}" all resolve to this host: list each host once`,
     );
   }
-  const role = me.role === "auto" ? (self === undefined ? "worker" : "manager") : me.role;
+  const role = local.role === "auto" ? (self === undefined ? "worker" : "manager") : local.role;
   const members = reports.flatMap((report) =>
     "answer" in report && report.answer.tokens
       ? [{ addr: report.addr, token: report.answer.tokens[role] }]
@@ -45,49 +45,49 @@ export function decideBootstrap(
   // Ignore the response that this host got from itself. Its only purpose is to reveal which peer list entry is this
   // host.
   const others = reports.filter((report) => !own.includes(report));
-  const trouble = others.flatMap((report) => blockersOf(me.peersDigest, report));
+  const blockers = others.flatMap((report) => blockersOf(local.peersDigest, report));
   const first = reports[0]?.addr ?? "";
   if (self === undefined || role === "worker") {
     return wait(
-      `no manager of an existing cluster responds (${trouble.join("; ") || "no cluster exists yet"})`,
+      `no manager of an existing cluster responds (${blockers.join("; ") || "no cluster exists yet"})`,
     );
   }
   if (self !== first) {
-    const why = trouble.length === 0 ? "" : ` (${trouble.join("; ")})`;
-    return wait(`${first} will initialize the cluster when all peers respond${why}`);
+    const details = blockers.length === 0 ? "" : ` (${blockers.join("; ")})`;
+    return wait(`${first} will initialize the cluster when all peers respond${details}`);
   }
-  const twice = reports.find(
-    (report, place) =>
+  const duplicate = reports.find(
+    (report, index) =>
       "answer" in report &&
       reports.findIndex(
         (other) => "answer" in other && other.answer.bootId === report.answer.bootId,
-      ) !== place,
+      ) !== index,
   );
-  if (twice) return wait(`${twice.addr} is the same host as another peer in the list`);
-  if (trouble.length > 0)
-    return wait(`the cluster will be initialized when all peers respond: ${trouble.join("; ")}`);
+  if (duplicate) return wait(`${duplicate.addr} is the same host as another peer in the list`);
+  if (blockers.length > 0)
+    return wait(`the cluster will be initialized when all peers respond: ${blockers.join("; ")}`);
   return { type: "found", self };
 }
 
 /** Returns the reports that this host received from itself. They show which entry in the peer list is this host. */
 export function ownReports(
-  me: { bootId: string },
+  local: { bootId: string },
   reports: readonly PeerReport[],
 ): readonly PeerReport[] {
-  return reports.filter((report) => "answer" in report && report.answer.bootId === me.bootId);
+  return reports.filter((report) => "answer" in report && report.answer.bootId === local.bootId);
 }
 
 /** Returns the reason why this peer prevents the cluster from being initialized, or an empty list if it does not. */
 function blockersOf(peersDigest: string, report: PeerReport): string[] {
   if ("failure" in report) return [`${report.addr}: ${report.failure}`];
-  const { state, peersDigest: theirs, self } = report.answer;
+  const { state, peersDigest: peerDigest, self } = report.answer;
   if (state === "left") {
     return [
       `${report.addr} has left an earlier cluster: join it manually, or empty its data directory`,
     ];
   }
   if (state === "member") return [`${report.addr} is in a cluster, but sent no join token`];
-  if (theirs !== peersDigest) return [`${report.addr} has a different --cluster-peers list`];
+  if (peerDigest !== peersDigest) return [`${report.addr} has a different --cluster-peers list`];
   if (self !== report.addr) {
     return [
       self === undefined

@@ -21,7 +21,7 @@ import {
   sealRequest,
 } from "./message.ts";
 
-const ASK_TIMEOUT_MS = 3_000;
+const QUERY_TIMEOUT_MS = 3_000;
 /**
  * The lifetime of the temporary self-made certificate. The certificate proves no identity, but TLS requires that it has
  * not expired.
@@ -33,7 +33,7 @@ export type BootstrapListener = {
    * Opens or closes the listener.
    * @throws {ClusterError} with code `unavailable` if the port is in use.
    */
-  setListening(isWanted: boolean): Promise<void>;
+  setListening(shouldListen: boolean): Promise<void>;
 };
 
 /**
@@ -47,7 +47,7 @@ export function createBootstrapListener(options: {
 }): BootstrapListener {
   const { key } = options;
   let server: RpcServer | undefined;
-  let changing: Promise<void> = Promise.resolve();
+  let pendingChange: Promise<void> = Promise.resolve();
   const listen = async () => {
     if (server) return;
     const nowMs = Date.now();
@@ -74,17 +74,19 @@ export function createBootstrapListener(options: {
       },
     });
   };
-  const unlisten = async () => {
-    const open = server;
+  const closeListener = async () => {
+    const current = server;
     server = undefined;
-    await open?.close();
+    await current?.close();
   };
   return {
-    // Serialize the changes, because opening the listener is slow.
-    setListening: (isWanted) => {
-      // An earlier failure, such as a port in use, must not fail this change.
-      changing = changing.catch(() => undefined).then(isWanted ? listen : unlisten);
-      return changing;
+    // Run open and close requests one at a time, because opening the listener is slow.
+    setListening: (shouldListen) => {
+      // Ignore the previous request's failure, such as a port in use, so that this request still runs.
+      pendingChange = pendingChange
+        .catch(() => undefined)
+        .then(shouldListen ? listen : closeListener);
+      return pendingChange;
     },
   };
 }
@@ -95,15 +97,15 @@ export async function queryPeer(
   key: BootstrapKey,
   self: Omit<BootstrapRequest, "number">,
 ): Promise<PeerReport> {
-  const timeoutMs = ASK_TIMEOUT_MS;
+  const timeoutMs = QUERY_TIMEOUT_MS;
   try {
     const caCertificatePem = await fetchPresentedCa({ addr, timeoutMs });
     const connection = await connectRpc({ addr, caCertificatePem, timeoutMs });
     try {
-      const ask = { number: randomUUID(), ...self };
-      const question = { sealed: sealRequest(key, ask) };
-      const { sealed } = await connection.request("form", question, { timeoutMs });
-      return { addr, answer: openResponse(key, sealed, ask) };
+      const request = { number: randomUUID(), ...self };
+      const params = { sealed: sealRequest(key, request) };
+      const { sealed } = await connection.request("form", params, { timeoutMs });
+      return { addr, answer: openResponse(key, sealed, request) };
     } finally {
       connection.close();
     }

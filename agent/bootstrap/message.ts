@@ -16,15 +16,19 @@ const SECRET_LENGTH_MAX = 1_024;
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 
-const text = z.string().max(256);
-const requestSchema = z.object({ number: text, bootId: text, peersDigest: text });
+const shortString = z.string().max(256);
+const requestSchema = z.object({
+  number: shortString,
+  bootId: shortString,
+  peersDigest: shortString,
+});
 const responseSchema = z.object({
-  number: text,
-  bootId: text,
-  peersDigest: text,
+  number: shortString,
+  bootId: shortString,
+  peersDigest: shortString,
   state: z.enum(["fresh", "member", "left"]),
-  self: text.exactOptional(),
-  tokens: z.object({ manager: text, worker: text }).exactOptional(),
+  self: shortString.exactOptional(),
+  tokens: z.object({ manager: shortString, worker: shortString }).exactOptional(),
 });
 
 /** A bootstrap request. `bootId` identifies one run of one agent, and `peersDigest` is the hash of its peer list. */
@@ -59,10 +63,10 @@ export function peersDigestOf(peers: readonly string[]): string {
   return createHash("sha256").update(peers.join("\n")).digest("hex");
 }
 
-export const sealRequest = (key: BootstrapKey, ask: BootstrapRequest) =>
-  seal(key, SEAL_CONTEXTS.bootstrapRequest, ask);
-export const sealResponse = (key: BootstrapKey, answer: BootstrapResponse) =>
-  seal(key, SEAL_CONTEXTS.bootstrapResponse, answer);
+export const sealRequest = (key: BootstrapKey, request: BootstrapRequest) =>
+  seal(key, SEAL_CONTEXTS.bootstrapRequest, request);
+export const sealResponse = (key: BootstrapKey, response: BootstrapResponse) =>
+  seal(key, SEAL_CONTEXTS.bootstrapResponse, response);
 /**
  * Decrypts and validates a bootstrap request.
  * @throws {ClusterError} with code `unauthenticated` if the request was encrypted with another secret.
@@ -71,18 +75,18 @@ export function openRequest(key: BootstrapKey, sealed: Uint8Array): BootstrapReq
   return parseMessage(requestSchema, open(key, SEAL_CONTEXTS.bootstrapRequest, sealed));
 }
 /**
- * Decrypts and validates the response to the request `ask`.
+ * Decrypts and validates the response to `request`.
  * @throws {ClusterError} with code `unauthenticated` if the response was encrypted with another secret, or belongs to a
  * different request.
  */
 export function openResponse(
   key: BootstrapKey,
   sealed: Uint8Array,
-  ask: BootstrapRequest,
+  request: BootstrapRequest,
 ): BootstrapResponse {
-  const answer = parseMessage(responseSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
-  if (answer.number !== ask.number) throw secretMismatchError();
-  return answer;
+  const response = parseMessage(responseSchema, open(key, SEAL_CONTEXTS.bootstrapResponse, sealed));
+  if (response.number !== request.number) throw secretMismatchError();
+  return response;
 }
 
 function seal(

@@ -6,8 +6,8 @@
 import type { Logger } from "../host/logger.ts";
 
 /** The maximum number of attempts for each of two steps: finding this host's old node, and removing that node. */
-const TRIES = 90;
-const PAUSE_MS = 1_000;
+const ATTEMPTS_MAX = 90;
+const RETRY_DELAY_MS = 1_000;
 
 /** Calls this agent's API in-process. */
 export type LocalRequest = (path: string, init?: RequestInit) => Response | Promise<Response>;
@@ -28,25 +28,25 @@ export async function removeReplacedNode(
   nodeId: string,
   options: Options,
 ): Promise<void> {
-  for (let turn = 0; turn < TRIES && !options.isStopped(); turn++) {
-    const listed = await request("/nodes");
-    if (listed.ok) {
+  for (let attempt = 0; attempt < ATTEMPTS_MAX && !options.isStopped(); attempt++) {
+    const response = await request("/nodes");
+    if (response.ok) {
       // The response comes from this agent's own API, so it needs no validation.
-      const nodes = (await listed.json()) as NodeView[];
+      const nodes = (await response.json()) as NodeView[];
       const addr = nodes.find(({ ID }) => ID === nodeId)?.ManagerStatus?.Addr;
       const former = nodes.find(
         ({ ID, ManagerStatus }) => ID !== nodeId && ManagerStatus?.Addr === addr,
       );
       if (addr !== undefined && !former) return;
       if (addr !== undefined && former?.Status.State === "down") {
-        await retire(request, former, options);
+        await demoteAndRemove(request, former, options);
       }
     }
-    await Bun.sleep(PAUSE_MS);
+    await Bun.sleep(RETRY_DELAY_MS);
   }
 }
 
-async function retire(
+async function demoteAndRemove(
   request: LocalRequest,
   former: NodeView,
   { isStopped, log }: Options,
@@ -57,7 +57,7 @@ async function retire(
     body: JSON.stringify({ ...former.Spec, Role: "worker" }),
   });
   if (!demoted.ok) return;
-  for (let turn = 0; turn < TRIES && !isStopped(); turn++) {
+  for (let attempt = 0; attempt < ATTEMPTS_MAX && !isStopped(); attempt++) {
     const removed = await request(`/nodes/${former.ID}?force=1`, { method: "DELETE" });
     if (removed.ok || removed.status === 404) {
       log.info(
@@ -66,6 +66,6 @@ async function retire(
       );
       return;
     }
-    await Bun.sleep(PAUSE_MS);
+    await Bun.sleep(RETRY_DELAY_MS);
   }
 }

@@ -22,10 +22,11 @@ const FAILURES_PERIOD_MS = 60_000;
  * The maximum number of failed task IDs to remember. They are remembered because a failed task can be updated again,
  * and its failure must be logged only once.
  */
-const TOLD_MAX = 10_000;
+const LOGGED_TASKS_MAX = 10_000;
 
 /** Spec fields left out of entries: they are set internally, or duplicate another field. */
-const OWN_FIELDS = /^TaskTemplate\.(?:ForceUpdate$|ContainerSpec\.(?:PullOptions|EngineOptions))/;
+const INTERNAL_FIELDS =
+  /^TaskTemplate\.(?:ForceUpdate$|ContainerSpec\.(?:PullOptions|EngineOptions))/;
 
 /**
  * Converts a cluster event (creation, removal, node change, new leader) into an entry. `createEntryBuilder` covers
@@ -35,26 +36,34 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   const { type, action, id, atMs, attributes, by } = event;
   // Fall back to the ID, because a node has no name until it first connects to the leader.
   const name = attributes["name"] || id;
-  const whose = {
+  const stackAndActor = {
     ...(event.stack === undefined ? {} : { stack: event.stack }),
     ...(by === undefined ? {} : { by }),
   };
-  const entry = (text: string) => ({ atMs, type, id, name, text, ...factsOf(event), ...whose });
+  const entry = (text: string) => ({
+    atMs,
+    type,
+    id,
+    name,
+    text,
+    ...attributesOf(event),
+    ...stackAndActor,
+  });
   if (action !== "update")
     return entry(action === "create" ? EVENT_TEXTS.created : EVENT_TEXTS.removed);
-  const news = Object.entries(attributes).flatMap(([key, value]) => {
-    const what = /^(.*)\.new$/.exec(key)?.[1];
-    if (what === undefined || what === "reachability") return [];
+  const changeTexts = Object.entries(attributes).flatMap(([key, value]) => {
+    const attribute = /^(.*)\.new$/.exec(key)?.[1];
+    if (attribute === undefined || attribute === "reachability") return [];
     if (type === "service")
-      return what === "updatestate" ? [`update ${value.replaceAll("_", " ")}`] : [];
-    if (what === "leader") return value === "true" ? ["became the leader"] : [];
-    const old = attributes[`${what}.old`];
-    return [`${what} ${old === undefined ? "" : `${old} → `}${value}`];
+      return attribute === "updatestate" ? [`update ${value.replaceAll("_", " ")}`] : [];
+    if (attribute === "leader") return value === "true" ? ["became the leader"] : [];
+    const old = attributes[`${attribute}.old`];
+    return [`${attribute} ${old === undefined ? "" : `${old} → `}${value}`];
   });
   if (type === "stack") return entry(`revision ${attributes["revision"]}`);
-  if (news.length > 0) return entry(news.join(", "));
+  if (changeTexts.length > 0) return entry(changeTexts.join(", "));
   // Log any other change by a user as "settings changed". Skip services, because `createEntryBuilder` logs their spec
-  // changes in detail. A role change is logged separately, once the node's certificate has the new role.
+  // changes in detail. (A node's role change is logged separately, once the node's certificate has the new role.)
   return by === undefined || type === "service" ? undefined : entry("settings changed");
 }
 
@@ -62,15 +71,15 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
  * Returns the object's attributes (image, replicas, state and so on) before (`was`) and after (`is`) the event. The
  * result is empty for objects without such attributes, such as secrets.
  */
-function factsOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
+function attributesOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
   const { action, attributes, tracked = {} } = event;
   const is = lastingFacts(tracked);
   if (Object.keys(is).length === 0) return {};
   if (action === "create") return { is };
   if (action === "remove") return { was: is };
-  const old = Object.keys(is).flatMap((what) => {
-    const value = attributes[`${what}.old`];
-    return value === undefined ? [] : [[what, value] as const];
+  const old = Object.keys(is).flatMap((attribute) => {
+    const value = attributes[`${attribute}.old`];
+    return value === undefined ? [] : [[attribute, value] as const];
   });
   return { was: { ...is, ...Object.fromEntries(old) }, is };
 }
@@ -82,9 +91,9 @@ function factsOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
 export function createEntryBuilder(
   hostname: (nodeId: NodeId) => string | undefined = () => undefined,
 ): (change: Change) => EventLogEntry | undefined {
-  const told = createRecent<true>(TOLD_MAX);
-  const toldStarts = createRecent<number>(TOLD_MAX);
-  const failures = createRecent<{ atMs: UnixMs; count: number }>(TOLD_MAX);
+  const loggedFailures = createRecent<true>(LOGGED_TASKS_MAX);
+  const loggedRestartCounts = createRecent<number>(LOGGED_TASKS_MAX);
+  const failures = createRecent<{ atMs: UnixMs; count: number }>(LOGGED_TASKS_MAX);
 
   const hostOf = ({ nodeId }: Task) => nodeId && (hostname(nodeId) ?? nodeId);
 
@@ -101,41 +110,43 @@ export function createEntryBuilder(
    * Creates an entry for task restarts that a node performed on its own while no manager was reachable. The entry uses
    * the time that the node reported.
    */
-  const startedAgain = (task: Task): EventLogEntry | undefined => {
+  const localRestartEntry = (task: Task): EventLogEntry | undefined => {
     const { count = 0, atMs = 0, why } = task.status.startedAgain ?? {};
-    if (count <= (toldStarts.get(task.id) ?? 0)) return undefined;
-    toldStarts.set(task.id, count);
+    if (count <= (loggedRestartCounts.get(task.id) ?? 0)) return undefined;
+    loggedRestartCounts.set(task.id, count);
     const times = count === 1 ? "" : ` ${count} times`;
     const text = `restarted${times} by its node while no manager was reachable: ${why}`;
     return entryOf(task, atMs, text);
   };
 
-  const failure = (task: Task): EventLogEntry | undefined => {
+  const failureEntry = (task: Task): EventLogEntry | undefined => {
     const { id, serviceId, status } = task;
-    if ((status.state !== "failed" && status.state !== "rejected") || told.get(id))
+    if ((status.state !== "failed" && status.state !== "rejected") || loggedFailures.get(id))
       return undefined;
-    told.set(id, true);
+    loggedFailures.set(id, true);
     // Rate-limit OOM kills separately, so that other failures of the same service do not hide them.
     const key = status.isOomKilled ? `${serviceId}/oom` : serviceId;
-    const before = failures.get(key);
-    if (before && status.atMs - before.atMs < FAILURES_PERIOD_MS) {
-      failures.set(key, { ...before, count: before.count + 1 });
+    const lastLogged = failures.get(key);
+    if (lastLogged && status.atMs - lastLogged.atMs < FAILURES_PERIOD_MS) {
+      failures.set(key, { ...lastLogged, count: lastLogged.count + 1 });
       return undefined;
     }
     failures.set(key, { atMs: status.atMs, count: 0 });
-    const others =
-      before && before.count > 0 ? ` (and ${before.count} more since the last entry)` : "";
+    const skippedNote =
+      lastLogged && lastLogged.count > 0
+        ? ` (and ${lastLogged.count} more since the last entry)`
+        : "";
     const host = shownSlot(task) === undefined ? undefined : hostOf(task);
     const where = host === undefined ? "" : ` on ${host}`;
-    const what = `${status.state}${where}: ${status.err ?? status.message}`;
-    return entryOf(task, status.atMs, `${what}${others}`);
+    const description = `${status.state}${where}: ${status.err ?? status.message}`;
+    return entryOf(task, status.atMs, `${description}${skippedNote}`);
   };
 
   return (change) => {
     if (change.table === "task")
       return change.kind === "remove"
         ? undefined
-        : (failure(change.object) ?? startedAgain(change.object));
+        : (failureEntry(change.object) ?? localRestartEntry(change.object));
     const { by } = change;
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
@@ -173,7 +184,7 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
   // Fill in the API's default values in both the old and the new spec. Clients send these defaults back in updates, and
   // that must not be reported as a change.
   const fields = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec)).filter(
-    ({ path }) => !OWN_FIELDS.test(path),
+    ({ path }) => !INTERNAL_FIELDS.test(path),
   );
   if (fields.length === 0) return entry("restarted");
   const texts = fields.slice(0, FIELDS_MAX).map(fieldText);
@@ -191,8 +202,8 @@ function fieldText({ path, from, to }: FieldChange): string {
     return `${name} ${String(to ?? from).split("=", 1)[0]} ${to === undefined ? "removed" : "set"}`;
   if (/(?:^|\.)(?:Options|DriverOpts)\./.test(path))
     return `${name} ${to === undefined ? "removed" : "set"}`;
-  const shown = [from, to].map((value) => (value === undefined ? "none" : valueText(value)));
-  return `${name} ${shown.join(" → ")}`;
+  const values = [from, to].map((value) => (value === undefined ? "none" : valueText(value)));
+  return `${name} ${values.join(" → ")}`;
 }
 
 function valueText(value: unknown): string {

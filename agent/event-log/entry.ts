@@ -26,7 +26,9 @@ export type EventLogEntry = {
   stack?: string;
   /** The actor: the name in a client certificate, or a user on the manager's host. */
   by?: string;
-  /** Aggregation key. A later entry with the same key replaces the earlier ones. */
+  /**
+   * Identifies an entry that summarizes several events. A later entry with the same key replaces the earlier entries.
+   */
   counts?: string;
 };
 

@@ -26,7 +26,7 @@ const WRITE_DELAY_MS = 500;
 const AGGREGATE_MS = 70_000;
 const AGGREGATED_MAX = 1_000;
 /** Lines to decrypt before yielding to the event loop. */
-const LINES_AT_ONCE = 500;
+const LINES_PER_BATCH = 500;
 
 export type EventLog = {
   /** Writes an entry for each applied state change that is worth logging. */
@@ -48,31 +48,31 @@ export function openEventLog(options: {
 }): EventLog {
   const { dir, fileBytesMax = FILE_BYTES_MAX, nowMs = () => Date.now() } = options;
   const sealer = createRowSealer(options.storageKey);
-  const [now, before] = [join(dir, "journal"), join(dir, "journal.before")];
-  let bytes = statSync(now, { throwIfNoEntry: false })?.size ?? 0;
-  let waiting = "";
+  const [currentPath, rotatedPath] = [join(dir, "journal"), join(dir, "journal.before")];
+  let bytes = statSync(currentPath, { throwIfNoEntry: false })?.size ?? 0;
+  let buffered = "";
   let timer: Timer | undefined;
   let writing = Promise.resolve();
 
   const flush = async () => {
-    const text = waiting;
-    waiting = "";
+    const text = buffered;
+    buffered = "";
     if (text === "") return;
     try {
       mkdirSync(dir, { recursive: true, mode: 0o700 });
       if (bytes >= fileBytesMax) {
-        rmSync(before, { force: true });
-        if (existsSync(now)) renameSync(now, before);
+        rmSync(rotatedPath, { force: true });
+        if (existsSync(currentPath)) renameSync(currentPath, rotatedPath);
         bytes = 0;
       }
-      await appendFile(now, text, { mode: 0o600 });
+      await appendFile(currentPath, text, { mode: 0o600 });
       bytes += text.length;
     } catch (error) {
       // Ignore file system errors; the disk space monitor reports a full disk.
       if (!(error instanceof Error && "code" in error)) throw error;
     }
   };
-  const flushInTurn = () => {
+  const queueFlush = () => {
     clearTimeout(timer);
     timer = undefined;
     writing = writing.then(flush);
@@ -80,67 +80,71 @@ export function openEventLog(options: {
   };
 
   const write = (entry: EventLogEntry | undefined) => {
-    if (!entry || waiting.length >= fileBytesMax) return;
-    waiting += `${sealer.sealText(SEAL_CONTEXTS.eventLog, JSON.stringify(entry))}\n`;
-    timer ??= setTimeout(() => void flushInTurn(), WRITE_DELAY_MS);
+    if (!entry || buffered.length >= fileBytesMax) return;
+    buffered += `${sealer.sealText(SEAL_CONTEXTS.eventLog, JSON.stringify(entry))}\n`;
+    timer ??= setTimeout(() => void queueFlush(), WRITE_DELAY_MS);
   };
-  const counting = new Map<string, { entry: EventLogEntry; timer: Timer }>();
-  const writeCounted = (counts: string) => {
-    const counted = counting.get(counts);
-    counting.delete(counts);
-    clearTimeout(counted?.timer);
-    write(counted?.entry);
+  const aggregating = new Map<string, { entry: EventLogEntry; timer: Timer }>();
+  const writeAggregated = (counts: string) => {
+    const pending = aggregating.get(counts);
+    aggregating.delete(counts);
+    clearTimeout(pending?.timer);
+    write(pending?.entry);
   };
-  const count = (entry: AggregatedEntry) => {
+  const aggregate = (entry: AggregatedEntry) => {
     const { counts } = entry;
-    const known = counting.get(counts);
-    if (known) {
-      known.entry = entry;
+    const pending = aggregating.get(counts);
+    if (pending) {
+      pending.entry = entry;
       return;
     }
-    const [oldest] = counting.keys();
-    if (oldest !== undefined && counting.size >= AGGREGATED_MAX) writeCounted(oldest);
-    counting.set(counts, { entry, timer: setTimeout(() => writeCounted(counts), AGGREGATE_MS) });
+    const [oldest] = aggregating.keys();
+    if (oldest !== undefined && aggregating.size >= AGGREGATED_MAX) writeAggregated(oldest);
+    aggregating.set(counts, {
+      entry,
+      timer: setTimeout(() => writeAggregated(counts), AGGREGATE_MS),
+    });
   };
   const { nameOf } = options.events;
-  const tell = createEntryBuilder(nameOf);
-  const tellMoves = createMoveAggregator(nameOf);
+  const buildEntry = createEntryBuilder(nameOf);
+  const buildMoveEntries = createMoveAggregator(nameOf);
   const stopListening = options.events.listen((event) => write(entryOfEvent(event)));
 
   return {
     write,
     take: (changes) => {
-      for (const change of changes) write(tell(change));
-      for (const entry of tellMoves(changes)) count(entry);
+      for (const change of changes) write(buildEntry(change));
+      for (const entry of buildMoveEntries(changes)) aggregate(entry);
     },
     read: async ({ sinceMs, untilMs }) => {
-      await flushInTurn();
+      await queueFlush();
       const oldestMs = Math.max(sinceMs, nowMs() - AGE_MS_MAX);
-      const isAsked = ({ atMs }: EventLogEntry) => atMs >= oldestMs && atMs <= untilMs;
-      const found = new Map<string, EventLogEntry>();
-      for (const path of [before, now]) {
-        const lines = (await readFile(path, "utf8").catch(orNothing)).split("\n");
+      const isInRange = ({ atMs }: EventLogEntry) => atMs >= oldestMs && atMs <= untilMs;
+      const entries = new Map<string, EventLogEntry>();
+      for (const path of [rotatedPath, currentPath]) {
+        const lines = (await readFile(path, "utf8").catch(emptyOnIoError)).split("\n");
         for (const [index, line] of lines.entries()) {
-          if (index % LINES_AT_ONCE === LINES_AT_ONCE - 1) await Bun.sleep(0);
-          const text = openLine(line);
+          if (index % LINES_PER_BATCH === LINES_PER_BATCH - 1) await Bun.sleep(0);
+          const text = decryptLine(line);
           if (text === undefined) continue;
           // The line is authenticated and was written by this module, so it needs no validation.
           const entry = JSON.parse(text) as EventLogEntry;
-          if (isAsked(entry)) found.set(entry.counts ?? text, entry);
+          if (isInRange(entry)) entries.set(entry.counts ?? text, entry);
         }
       }
-      for (const [counts, { entry }] of counting) if (isAsked(entry)) found.set(counts, entry);
-      return [...found.values()].sort((one, other) => one.atMs - other.atMs);
+      for (const [counts, { entry }] of aggregating)
+        if (isInRange(entry)) entries.set(counts, entry);
+      return [...entries.values()].sort((a, b) => a.atMs - b.atMs);
     },
     close: () => {
       stopListening();
-      for (const counts of counting.keys()) writeCounted(counts);
-      return flushInTurn();
+      for (const counts of aggregating.keys()) writeAggregated(counts);
+      return queueFlush();
     },
   };
 
   /** Decrypts a line. Returns undefined if it is truncated or was encrypted with an earlier key. */
-  function openLine(line: string): string | undefined {
+  function decryptLine(line: string): string | undefined {
     try {
       return line === "" ? undefined : sealer.openText(SEAL_CONTEXTS.eventLog, line);
     } catch (error) {
@@ -150,7 +154,7 @@ export function openEventLog(options: {
   }
 }
 
-function orNothing(error: unknown): string {
+function emptyOnIoError(error: unknown): string {
   if (error instanceof Error && "code" in error) return "";
   throw error;
 }

@@ -30,16 +30,18 @@ export type HistoricalCluster = {
 
 type Kind = "service" | "node";
 
-const FAILURE_MS = 3_600_000;
+const FAILURE_WINDOW_MS = 3_600_000;
 
-const LASTING = ["image", "replicas", "state", "availability", "role"];
+const STATE_ATTRIBUTES = ["image", "replicas", "state", "availability", "role"];
 
 /**
  * Keeps only the attributes that describe an object's lasting state (such as image and replicas), and drops those that
  * describe progress.
  */
-export function lastingFacts(told: Facts): Facts {
-  return Object.fromEntries(Object.entries(told).filter(([name]) => LASTING.includes(name)));
+export function lastingFacts(attributes: Facts): Facts {
+  return Object.fromEntries(
+    Object.entries(attributes).filter(([name]) => STATE_ATTRIBUTES.includes(name)),
+  );
 }
 
 /** Returns the objects that existed at `atMs`, sorted by name. `entries` is the whole log, oldest first. */
@@ -49,27 +51,27 @@ export function objectsAt(
   { entries, now }: { entries: readonly EventLogEntry[]; now: readonly CurrentObject[] },
 ): HistoricalObject[] {
   const current = new Map(now.map((object) => [object.id, object]));
-  const about = Map.groupBy(
+  const entriesById = Map.groupBy(
     entries.filter(({ type }) => type === kind || (kind === "service" && type === "task")),
     ({ id }) => id,
   );
-  const found = [...new Set([...current.keys(), ...about.keys()])].flatMap((id) => {
-    const all = about.get(id) ?? [];
-    const own = all.filter(({ type }) => type === kind);
-    const here = current.get(id);
-    const after = own.filter((entry) => entry.atMs > atMs);
-    const before = own.filter((entry) => entry.atMs <= atMs);
-    if (!existedAt(before, after, here !== undefined)) return [];
+  const objects = [...new Set([...current.keys(), ...entriesById.keys()])].flatMap((id) => {
+    const all = entriesById.get(id) ?? [];
+    const objectEntries = all.filter(({ type }) => type === kind);
+    const currentObject = current.get(id);
+    const after = objectEntries.filter((entry) => entry.atMs > atMs);
+    const before = objectEntries.filter((entry) => entry.atMs <= atMs);
+    if (!existedAt(before, after, currentObject !== undefined)) return [];
     const failure = all.findLast(
-      (entry) => isFailure(entry) && entry.atMs <= atMs && entry.atMs > atMs - FAILURE_MS,
+      (entry) => isFailure(entry) && entry.atMs <= atMs && entry.atMs > atMs - FAILURE_WINDOW_MS,
     );
-    const name = here?.name ?? own.at(-1)?.name ?? id;
+    const name = currentObject?.name ?? objectEntries.at(-1)?.name ?? id;
     return [
       {
         id,
         name,
-        was: factsThen(before, after, here?.facts),
-        ...(here ? { is: here.facts } : {}),
+        was: attributesAt(before, after, currentObject?.facts),
+        ...(currentObject ? { is: currentObject.facts } : {}),
         changes: all.filter((entry) => entry.atMs > atMs).length,
         ...(failure
           ? { failure: { atMs: failure.atMs, name: failure.name, text: failure.text } }
@@ -77,12 +79,12 @@ export function objectsAt(
       },
     ];
   });
-  return found.sort((one, other) => (one.name < other.name ? -1 : 1));
+  return objects.sort((a, b) => (a.name < b.name ? -1 : 1));
 }
 
 /**
- * Returns true if the entry records a task failure. Two other kinds of task entry are excluded: audit entries (with
- * `by`) and rescheduling entries (with `counts`).
+ * Returns true if the entry records a task failure. Audit entries (which have an actor, `by`) and entries about
+ * rescheduled tasks (which have an aggregation key, `counts`) are not failures.
  */
 function isFailure({ type, by, counts }: EventLogEntry): boolean {
   return type === "task" && by === undefined && counts === undefined;
@@ -93,32 +95,34 @@ function isFailure({ type, by, counts }: EventLogEntry): boolean {
  * side of that time. The first available evidence decides:
  * 1. The first creation or removal in `after`.
  * 2. The last creation or removal in `before`.
- * 3. Whether the object exists now (`isHere`).
+ * 3. Whether the object exists now.
  */
 function existedAt(
   before: readonly EventLogEntry[],
   after: readonly EventLogEntry[],
-  isHere: boolean,
+  existsNow: boolean,
 ): boolean {
-  const isTurn = ({ text }: EventLogEntry) =>
+  const isCreateOrRemove = ({ text }: EventLogEntry) =>
     text === EVENT_TEXTS.created || text === EVENT_TEXTS.removed;
-  const next = after.find(isTurn);
+  const next = after.find(isCreateOrRemove);
   if (next) return next.text === EVENT_TEXTS.removed;
-  const last = before.findLast(isTurn);
-  return last ? last.text === EVENT_TEXTS.created : isHere;
+  const last = before.findLast(isCreateOrRemove);
+  return last ? last.text === EVENT_TEXTS.created : existsNow;
 }
 
 /**
- * Returns the object's attributes as they were at the requested time. If no event log entry follows that time, these
- * are the current attributes. Otherwise they are the old values (`was`) of the first later entry. If that entry has no
- * old values, the new values (`is`) of an earlier entry are used.
+ * Returns the object's attributes at the requested time. `before` and `after` are its event log entries on either side
+ * of that time. The first available source is used:
+ * 1. The current attributes, if `after` is empty.
+ * 2. The old values (`was`) of the first entry in `after`.
+ * 3. The latest new values (`is`) in `before`.
  */
-function factsThen(
+function attributesAt(
   before: readonly EventLogEntry[],
   after: readonly EventLogEntry[],
-  now: Facts | undefined,
+  current: Facts | undefined,
 ): Facts {
   const [next] = after;
-  const made = before.findLast(({ is }) => is !== undefined)?.is;
-  return (next ? (next.was ?? made) : now) ?? {};
+  const lastKnown = before.findLast(({ is }) => is !== undefined)?.is;
+  return (next ? (next.was ?? lastKnown) : current) ?? {};
 }

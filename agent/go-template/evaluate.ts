@@ -22,8 +22,8 @@ import {
 export type CustomFunctions = Readonly<Record<string, (args: readonly string[]) => string>>;
 
 /**
- * The limit on execution steps for one Budget. Commands, operands, loop iterations and template calls each cost one
- * step.
+ * The number of execution steps that a new `Budget` allows. Each command, operand, loop iteration and template call
+ * costs one step.
  */
 const STEPS_MAX = 1_000_000;
 /** A function call costs one extra execution step per STEP_LENGTH characters of input or output. */
@@ -51,11 +51,11 @@ export function createBudget(): Budget {
 export function runTemplate(
   text: string,
   data: Struct,
-  own: CustomFunctions = {},
+  customFunctions: CustomFunctions = {},
   budget = createBudget(),
 ): string {
-  const template = checkTemplate(text, data, own);
-  const run = new Run(template, own, budget);
+  const template = checkTemplate(text, data, customFunctions);
+  const run = new Run(template, customFunctions, budget);
   run.write(template.body, data, [{ name: "$", value: data }]);
   return run.text();
 }
@@ -65,8 +65,15 @@ export function runTemplate(
  * such as label names, are not checked.
  * @throws {TemplateError} if the template is invalid.
  */
-export function checkTemplate(text: string, data: Struct, own: CustomFunctions = {}): Template {
-  const template = parseTemplate(text, new Set([...FUNCTION_NAMES, ...Object.keys(own)]));
+export function checkTemplate(
+  text: string,
+  data: Struct,
+  customFunctions: CustomFunctions = {},
+): Template {
+  const template = parseTemplate(
+    text,
+    new Set([...FUNCTION_NAMES, ...Object.keys(customFunctions)]),
+  );
   for (const { names, offset } of template.rootFields) {
     let value: Value = data;
     for (const name of names) {
@@ -90,15 +97,15 @@ type Flow = "on" | "break" | "continue";
 
 class Run {
   readonly #template: Template;
-  readonly #own: CustomFunctions;
+  readonly #customFunctions: CustomFunctions;
   readonly #budget: Budget;
   readonly #parts: string[] = [];
   #length = 0;
   #depth = 0;
 
-  constructor(template: Template, own: CustomFunctions, budget: Budget) {
+  constructor(template: Template, customFunctions: CustomFunctions, budget: Budget) {
     this.#template = template;
-    this.#own = own;
+    this.#customFunctions = customFunctions;
     this.#budget = budget;
   }
 
@@ -117,12 +124,13 @@ class Run {
   #writeNode(node: Node, dot: Value, variables: Variables): Flow {
     switch (node.type) {
       case "text":
-        this.#put(node.text, 0);
+        this.#emit(node.text, 0);
         return "on";
       case "print": {
         const value = this.#evaluate(node.pipe, dot, variables);
-        const { variables: taken, offset } = node.pipe;
-        if (taken.length === 0) this.#put(value === null ? "<no value>" : showValue(value), offset);
+        const { variables: targets, offset } = node.pipe;
+        if (targets.length === 0)
+          this.#emit(value === null ? "<no value>" : showValue(value), offset);
         return "on";
       }
       case "template":
@@ -149,17 +157,17 @@ class Run {
     const value = this.#evaluate(pipe, dot, variables, type === "range");
     let flow: Flow;
     if (type !== "range") {
-      const isGiven = isTrue(value);
-      const inner = isGiven && type === "with" ? value : dot;
-      flow = this.write(isGiven ? body : otherwise, inner, variables);
+      const isTruthy = isTrue(value);
+      const inner = isTruthy && type === "with" ? value : dot;
+      flow = this.write(isTruthy ? body : otherwise, inner, variables);
     } else {
       const entries = this.#entriesOf(value, pipe.offset);
       flow = entries.length === 0 ? this.write(otherwise, dot, variables) : "on";
-      for (const [key, one] of entries) {
+      for (const [key, item] of entries) {
         const names = pipe.variables;
-        const values = names.length === 1 ? [one] : [key, one];
+        const values = names.length === 1 ? [item] : [key, item];
         names.forEach((name, i) => this.#setVariable(variables, name, values[i] ?? null, pipe));
-        const end = this.write(body, one, variables);
+        const end = this.write(body, item, variables);
         variables.length = scope;
         if (end === "break") break;
       }
@@ -178,7 +186,7 @@ class Run {
       throw new TemplateError(`{{range}} cannot iterate over ${typeName(value)}`, offset);
     }
     const length = value instanceof Map ? value.size : Math.max(0, Number(value));
-    this.#step(offset, length);
+    this.#chargeSteps(offset, length);
     if (value instanceof Map) return [...value].sort(([a], [b]) => (a < b ? -1 : 1));
     return Array.from({ length }, (_, i) => [BigInt(i), BigInt(i)]);
   }
@@ -193,7 +201,7 @@ class Run {
     if (this.#depth >= CALL_DEPTH_MAX) {
       throw new TemplateError(`template calls are nested more than ${CALL_DEPTH_MAX} deep`, offset);
     }
-    this.#step(offset);
+    this.#chargeSteps(offset);
     const data = pipe ? this.#evaluate(pipe, dot, variables) : null;
     this.#depth++;
     this.write(body, data, [{ name: "$", value: data }]);
@@ -207,7 +215,7 @@ class Run {
   #evaluate(pipe: Pipe, dot: Value, variables: Variables, isRange = false): Value {
     let value: Value = null;
     pipe.commands.forEach((operands, i) => {
-      this.#step(pipe.offset);
+      this.#chargeSteps(pipe.offset);
       const input = i === 0 ? [] : [value];
       value = this.#call(operands, input, { dot, variables, offset: pipe.offset });
     });
@@ -216,37 +224,44 @@ class Run {
     return value;
   }
 
-  #call([first, ...rest]: readonly Operand[], input: Value[], at: Place): Value {
+  #call([first, ...rest]: readonly Operand[], input: Value[], at: Scope): Value {
     if (!first) return null;
     if (first.type !== "function") return this.#valueOf(first, at);
     const { name } = first;
-    this.#step(at.offset, rest.length);
-    if (name === "and" || name === "or") return this.#decide(name, rest, input, at);
+    this.#chargeSteps(at.offset, rest.length);
+    if (name === "and" || name === "or") return this.#shortCircuit(name, rest, input, at);
     const args = [...rest.map((operand) => this.#valueOf(operand, at)), ...input];
     const longest = args.reduce<number>(
       (length, value) => Math.max(length, typeof value === "string" ? value.length : 0),
       0,
     );
-    if (longest * args.length > ARGUMENTS_LENGTH_MAX) throw tooLong(at.offset);
-    this.#step(at.offset, Math.floor((longest * args.length) / STEP_LENGTH));
-    const own = Object.hasOwn(this.#own, name) ? this.#own[name] : undefined;
+    if (longest * args.length > ARGUMENTS_LENGTH_MAX) throw limitError(at.offset);
+    this.#chargeSteps(at.offset, Math.floor((longest * args.length) / STEP_LENGTH));
+    const custom = Object.hasOwn(this.#customFunctions, name)
+      ? this.#customFunctions[name]
+      : undefined;
     let result: Value;
     try {
-      result = own ? own(args.map(requireString)) : callFunction(name, args);
+      result = custom ? custom(args.map(requireString)) : callFunction(name, args);
     } catch (error) {
       if (!(error instanceof ArgumentError)) throw error;
       throw new TemplateError(error.message, at.offset);
     }
     if (typeof result !== "string") return result;
-    if (result.length > TEXT_LENGTH_MAX) throw tooLong(at.offset);
+    if (result.length > TEXT_LENGTH_MAX) throw limitError(at.offset);
     // Count the output towards the execution limit too: printing a map can produce far more text than the string
     // arguments contained.
-    this.#step(at.offset, Math.floor(result.length / STEP_LENGTH));
+    this.#chargeSteps(at.offset, Math.floor(result.length / STEP_LENGTH));
     return result;
   }
 
   /** Evaluates `and` or `or` with short-circuiting. Returns the deciding operand, or else the last operand. */
-  #decide(name: "and" | "or", operands: Operand[], input: readonly Value[], at: Place): Value {
+  #shortCircuit(
+    name: "and" | "or",
+    operands: Operand[],
+    input: readonly Value[],
+    at: Scope,
+  ): Value {
     const isDecided = (value: Value) => isTrue(value) === (name === "or");
     let value: Value | undefined;
     for (const operand of operands) {
@@ -259,7 +274,7 @@ class Run {
     return value;
   }
 
-  #valueOf(operand: Operand, at: Place): Value {
+  #valueOf(operand: Operand, at: Scope): Value {
     switch (operand.type) {
       case "dot":
         return at.dot;
@@ -282,31 +297,32 @@ class Run {
   }
 
   #setVariable(variables: Variables, name: string, value: Value, pipe: Pipe): void {
-    const known = pipe.isAssignment && this.#findVariable({ variables, offset: pipe.offset }, name);
-    if (known) known.value = value;
+    const existing =
+      pipe.isAssignment && this.#findVariable({ variables, offset: pipe.offset }, name);
+    if (existing) existing.value = value;
     else variables.push({ name, value });
   }
 
-  #findVariable({ variables, offset }: Pick<Place, "variables" | "offset">, name: string) {
-    this.#step(offset, Math.floor(variables.length / STEP_VARIABLES));
-    return variables.findLast((one) => one.name === name);
+  #findVariable({ variables, offset }: Pick<Scope, "variables" | "offset">, name: string) {
+    this.#chargeSteps(offset, Math.floor(variables.length / STEP_VARIABLES));
+    return variables.findLast((variable) => variable.name === name);
   }
 
-  #put(text: string, offset: number): void {
+  #emit(text: string, offset: number): void {
     this.#length += text.length;
-    if (this.#length > TEXT_LENGTH_MAX) throw tooLong(offset);
+    if (this.#length > TEXT_LENGTH_MAX) throw limitError(offset);
     this.#parts.push(text);
   }
 
-  #step(offset: number, count = 1): void {
+  #chargeSteps(offset: number, count = 1): void {
     this.#budget.steps -= count;
-    if (this.#budget.steps < 0) throw tooLong(offset);
+    if (this.#budget.steps < 0) throw limitError(offset);
   }
 }
 
-type Place = { dot: Value; variables: Variables; offset: number };
+type Scope = { dot: Value; variables: Variables; offset: number };
 
-function tooLong(offset: number): TemplateError {
+function limitError(offset: number): TemplateError {
   return new TemplateError(
     "the template exceeds the execution limit: reduce its loops or its output",
     offset,

@@ -14,10 +14,10 @@ export function showValue(value: Value): string {
   if (value === null) return "<nil>";
   if (value instanceof Map) {
     const entries = [...value].sort(([a], [b]) => (a < b ? -1 : 1));
-    return `map[${entries.map(([key, one]) => `${key}:${showValue(one)}`).join(" ")}]`;
+    return `map[${entries.map(([key, item]) => `${key}:${showValue(item)}`).join(" ")}]`;
   }
   if (isStruct(value)) return `{${Object.values(value).map(showValue).join(" ")}}`;
-  return typeof value === "number" ? showFloat(value, "g") : String(value);
+  return typeof value === "number" ? formatFloat(value, "g") : String(value);
 }
 
 /** Implements fmt.Sprint, which adds a space between two operands when neither is a string. */
@@ -25,8 +25,8 @@ export function print(values: readonly Value[]): string {
   const isText = (value: Value | undefined) => typeof value === "string";
   return values
     .map((value, i) => {
-      const isApart = i > 0 && !isText(value) && !isText(values[i - 1]);
-      return `${isApart ? " " : ""}${showValue(value)}`;
+      const needsSpace = i > 0 && !isText(value) && !isText(values[i - 1]);
+      return `${needsSpace ? " " : ""}${showValue(value)}`;
     })
     .join("");
 }
@@ -41,7 +41,7 @@ export function printf(format: string, values: readonly Value[]): string {
   let next = 0;
   let isReordered = false;
   let length = 0;
-  const number = (text: string | undefined): number | undefined => {
+  const readNumber = (text: string | undefined): number | undefined => {
     if (text !== "*") return text === undefined ? undefined : Number(text);
     const value = values[next++];
     return typeof value === "bigint" ? Number(value) : undefined;
@@ -51,30 +51,30 @@ export function printf(format: string, values: readonly Value[]): string {
     if (letter === "%") return "%";
     if (letter === "") return "%!(NOVERB)";
     const verb: Verb = { flags, letter };
-    const wide = number(width);
-    const precise = number(precision);
-    if ((wide ?? 0) > WIDTH_MAX) return "%!(BADWIDTH)";
-    if ((precise ?? 0) > WIDTH_MAX) return "%!(BADPREC)";
-    if (wide !== undefined) verb.width = Math.abs(wide);
-    if (wide !== undefined && wide < 0) verb.flags += "-";
-    if (precise !== undefined) verb.precision = precise;
+    const widthValue = readNumber(width);
+    const precisionValue = readNumber(precision);
+    if ((widthValue ?? 0) > WIDTH_MAX) return "%!(BADWIDTH)";
+    if ((precisionValue ?? 0) > WIDTH_MAX) return "%!(BADPREC)";
+    if (widthValue !== undefined) verb.width = Math.abs(widthValue);
+    if (widthValue !== undefined && widthValue < 0) verb.flags += "-";
+    if (precisionValue !== undefined) verb.precision = precisionValue;
     if (index !== undefined) {
       isReordered = true;
       next = Number(index) - 1;
     }
     const value = values[next++];
     if (value === undefined) return `%!${letter}(${index === undefined ? "MISSING" : "BADINDEX"})`;
-    const shown = pad(showBy(verb, value), verb, value);
-    length += shown.length;
+    const formatted = pad(formatWithVerb(verb, value), verb, value);
+    length += formatted.length;
     if (length > TEXT_LENGTH_MAX) throw new ArgumentError("the output of printf is too long");
-    return shown;
+    return formatted;
   });
   const extra = isReordered ? [] : values.slice(next);
   if (extra.length === 0) return text;
-  const shown = extra.map((value) =>
+  const formatted = extra.map((value) =>
     value === null ? "<nil>" : `${typeName(value)}=${showValue(value)}`,
   );
-  return `${text}%!(EXTRA ${shown.join(", ")})`;
+  return `${text}%!(EXTRA ${formatted.join(", ")})`;
 }
 
 function pad(text: string, { flags, width = 0 }: Verb, value: Value): string {
@@ -86,29 +86,30 @@ function pad(text: string, { flags, width = 0 }: Verb, value: Value): string {
   return sign + "0".repeat(missing) + text.slice(sign.length);
 }
 
-function showBy(verb: Verb, value: Value): string {
+function formatWithVerb(verb: Verb, value: Value): string {
   const { letter } = verb;
   if (letter === "T") return typeName(value);
-  const shown =
+  const formatted =
     typeof value === "string"
-      ? showText(verb, value)
+      ? formatString(verb, value)
       : typeof value === "bigint"
-        ? showInteger(verb, value)
+        ? formatInteger(verb, value)
         : typeof value === "number"
-          ? showNumber(verb, value)
+          ? formatNumber(verb, value)
           : letter === "v" || (letter === "t" && typeof value === "boolean")
             ? showValue(value)
             : undefined;
-  if (shown !== undefined) return shown;
+  if (formatted !== undefined) return formatted;
   return value === null
     ? `%!${letter}(<nil>)`
     : `%!${letter}(${typeName(value)}=${showValue(value)})`;
 }
 
-function showText({ flags, precision, letter }: Verb, value: string): string | undefined {
-  const cut = precision === undefined ? value : Array.from(value).slice(0, precision).join("");
-  if (letter === "s" || (letter === "v" && !flags.includes("#"))) return cut;
-  if (letter === "q" || letter === "v") return quote(cut);
+function formatString({ flags, precision, letter }: Verb, value: string): string | undefined {
+  const truncated =
+    precision === undefined ? value : Array.from(value).slice(0, precision).join("");
+  if (letter === "s" || (letter === "v" && !flags.includes("#"))) return truncated;
+  if (letter === "q" || letter === "v") return quote(truncated);
   if (letter !== "x" && letter !== "X") return undefined;
   const bytes = new TextEncoder().encode(value).slice(0, precision);
   const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0"));
@@ -134,15 +135,15 @@ const BASES: Record<string, [base: number, prefix: string]> = {
   X: [16, "0X"],
 };
 
-function showInteger({ flags, precision = 0, letter }: Verb, value: bigint): string | undefined {
+function formatInteger({ flags, precision = 0, letter }: Verb, value: bigint): string | undefined {
   const isCharacter = value >= 0n && value <= 0x10ffffn;
   const character = isCharacter ? String.fromCodePoint(Number(value)) : "\uFFFD";
   if (letter === "c") return character;
   if (letter === "q") return `'${quote(character).slice(1, -1).replace("'", "\\'")}'`;
   if (letter === "U") return `U+${value.toString(16).toUpperCase().padStart(4, "0")}`;
-  const known = Object.hasOwn(BASES, letter) ? BASES[letter] : undefined;
-  if (!known) return undefined;
-  const [base, prefix] = known;
+  const radix = Object.hasOwn(BASES, letter) ? BASES[letter] : undefined;
+  if (!radix) return undefined;
+  const [base, prefix] = radix;
   const digits = (value < 0n ? -value : value).toString(base).padStart(precision, "0");
   const isPrefixed = letter === "O" || flags.includes("#");
   const text = (isPrefixed ? prefix : "") + (letter === "X" ? digits.toUpperCase() : digits);
@@ -153,15 +154,15 @@ function signOf(isNegative: boolean, flags: string): string {
   return isNegative ? "-" : flags.includes("+") ? "+" : flags.includes(" ") ? " " : "";
 }
 
-function showNumber({ flags, precision, letter }: Verb, value: number): string | undefined {
+function formatNumber({ flags, precision, letter }: Verb, value: number): string | undefined {
   const form = letter === "v" ? "g" : letter === "F" ? "f" : letter;
   if (!/^[efgEG]$/.test(form)) return undefined;
-  const text = showFloat(Math.abs(value), form.toLowerCase(), precision);
+  const text = formatFloat(Math.abs(value), form.toLowerCase(), precision);
   return signOf(value < 0, flags) + (/[EG]/.test(form) ? text.toUpperCase() : text);
 }
 
 /** Formats a float as Go does: exponents have two digits, and `g` without a precision uses the shortest exact form. */
-function showFloat(value: number, form: string, precision?: number): string {
+function formatFloat(value: number, form: string, precision?: number): string {
   const digits = Math.min(precision ?? 6, 100);
   const twoDigits = (text: string) => text.replace(/e([+-])(\d)$/, "e$10$2");
   if (form === "f") return value.toFixed(digits);
@@ -169,8 +170,8 @@ function showFloat(value: number, form: string, precision?: number): string {
   const significant = Math.max(1, digits);
   const shortest = precision === undefined ? value : Number(value.toPrecision(significant));
   const exponent = shortest === 0 ? 0 : Number(shortest.toExponential().split("e")[1]);
-  const isLong = exponent < -4 || exponent >= significant;
-  if (isLong) return twoDigits(shortest.toExponential());
+  const needsExponent = exponent < -4 || exponent >= significant;
+  if (needsExponent) return twoDigits(shortest.toExponential());
   // JavaScript may print a small number with an exponent where Go uses fixed notation.
   const text = String(shortest);
   return text.includes("e-") ? shortest.toFixed(20).replace(/0+$/, "") : text;

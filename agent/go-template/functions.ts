@@ -8,13 +8,13 @@ import { ArgumentError, isTrue, typeName, type Value } from "./value.ts";
 type TemplateFunction = (args: readonly Value[]) => Value;
 
 /**
- * A template function with its minimum (`least`) and maximum (`most`) number of arguments. `most` is Infinity for a
- * variadic function.
+ * A template function with its minimum and maximum number of arguments. The maximum is Infinity for a variadic
+ * function.
  */
-type Entry = { least: number; most: number; call: TemplateFunction };
+type Entry = { minArgs: number; maxArgs: number; call: TemplateFunction };
 
-function takes(least: number, most: number, call: TemplateFunction): Entry {
-  return { least, most, call };
+function withArity(minArgs: number, maxArgs: number, call: TemplateFunction): Entry {
+  return { minArgs, maxArgs, call };
 }
 
 const HTML: Record<string, string> = {
@@ -27,30 +27,32 @@ const HTML: Record<string, string> = {
 };
 
 const FUNCTIONS: Readonly<Record<string, Entry>> = {
-  not: takes(1, 1, ([value]) => !isTrue(value ?? null)),
-  len: takes(1, 1, ([value = null]) => {
+  not: withArity(1, 1, ([value]) => !isTrue(value ?? null)),
+  len: withArity(1, 1, ([value = null]) => {
     if (value instanceof Map) return BigInt(value.size);
     if (typeof value === "string") return BigInt(bytesOf(value).length);
     throw new ArgumentError(`cannot take the len of ${typeName(value)}`);
   }),
-  index: takes(1, Infinity, ([value = null, ...keys]) => keys.reduce(indexOne, value)),
-  slice: takes(1, 3, sliceText),
-  print: takes(0, Infinity, print),
-  println: takes(0, Infinity, (args) => `${args.map(showValue).join(" ")}\n`),
-  printf: takes(1, Infinity, ([format, ...values]) => printf(textOf(format), values)),
-  html: takes(0, Infinity, (args) => print(args).replaceAll(/[\0"'&<>]/g, (c) => HTML[c] ?? c)),
-  js: takes(0, Infinity, (args) => escapeForJs(print(args))),
-  urlquery: takes(0, Infinity, (args) =>
+  index: withArity(1, Infinity, ([value = null, ...keys]) => keys.reduce(indexOne, value)),
+  slice: withArity(1, 3, sliceText),
+  print: withArity(0, Infinity, print),
+  println: withArity(0, Infinity, (args) => `${args.map(showValue).join(" ")}\n`),
+  printf: withArity(1, Infinity, ([format, ...values]) => printf(textOf(format), values)),
+  html: withArity(0, Infinity, (args) => print(args).replaceAll(/[\0"'&<>]/g, (c) => HTML[c] ?? c)),
+  js: withArity(0, Infinity, (args) => escapeForJs(print(args))),
+  urlquery: withArity(0, Infinity, (args) =>
     encodeURIComponent(print(args).toWellFormed())
       .replaceAll(/[!'()*]/g, (c) => `%${c.charCodeAt(0).toString(16).toUpperCase()}`)
       .replaceAll("%20", "+"),
   ),
-  eq: takes(2, Infinity, ([first = null, ...others]) => others.some((one) => isEqual(first, one))),
-  ne: takes(2, 2, ([a = null, b = null]) => !isEqual(a, b)),
-  lt: takes(2, 2, ([a = null, b = null]) => isLess(a, b)),
-  le: takes(2, 2, ([a = null, b = null]) => isLess(a, b) || isEqual(a, b)),
-  gt: takes(2, 2, ([a = null, b = null]) => isLess(b, a)),
-  ge: takes(2, 2, ([a = null, b = null]) => isLess(b, a) || isEqual(a, b)),
+  eq: withArity(2, Infinity, ([first = null, ...others]) =>
+    others.some((other) => isEqual(first, other)),
+  ),
+  ne: withArity(2, 2, ([a = null, b = null]) => !isEqual(a, b)),
+  lt: withArity(2, 2, ([a = null, b = null]) => isLess(a, b)),
+  le: withArity(2, 2, ([a = null, b = null]) => isLess(a, b) || isEqual(a, b)),
+  gt: withArity(2, 2, ([a = null, b = null]) => isLess(b, a)),
+  ge: withArity(2, 2, ([a = null, b = null]) => isLess(b, a) || isEqual(a, b)),
 };
 
 /** The built-in functions. Go's `call` is omitted, because template data never contains functions. */
@@ -58,8 +60,8 @@ export const FUNCTION_NAMES: readonly string[] = [...Object.keys(FUNCTIONS), "an
 
 /** @throws {ArgumentError} when the arguments have the wrong number or type. */
 export function callFunction(name: string, args: readonly Value[]): Value {
-  const { least, most, call } = FUNCTIONS[name] ?? takes(0, 0, () => null);
-  if (args.length < least || args.length > most) {
+  const { minArgs, maxArgs, call } = FUNCTIONS[name] ?? withArity(0, 0, () => null);
+  if (args.length < minArgs || args.length > maxArgs) {
     throw new ArgumentError(`wrong number of arguments for ${name}`);
   }
   return call(args);
@@ -109,14 +111,14 @@ function escapeForJs(text: string): string {
 }
 
 /** Rejects operands of different types. As in Go, an integer cannot be compared with a float. */
-function mustCompare(a: Value, b: Value): void {
+function checkComparable(a: Value, b: Value): void {
   if (typeof a !== typeof b && a !== null && b !== null) {
     throw new ArgumentError(`${typeName(a)} and ${typeName(b)} cannot be compared`);
   }
 }
 
 function isEqual(a: Value, b: Value): boolean {
-  mustCompare(a, b);
+  checkComparable(a, b);
   if (typeof (a ?? b) === "object" && a !== null && b !== null) {
     throw new ArgumentError(`${typeName(a)} cannot be compared`);
   }
@@ -124,7 +126,7 @@ function isEqual(a: Value, b: Value): boolean {
 }
 
 function isLess(a: Value, b: Value): boolean {
-  mustCompare(a, b);
+  checkComparable(a, b);
   if (typeof a === "string" && typeof b === "string")
     return Buffer.compare(bytesOf(a), bytesOf(b)) < 0;
   if (typeof a === "bigint" && typeof b === "bigint") return a < b;

@@ -31,7 +31,7 @@ const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
   [new RegExp(NAME, "uy"), (name) => ({ type: "word", name })],
   [/"[^"\\\n]*(?:\\.[^"\\\n]*)*"/uy, (text) => constant(unquote(text.slice(1, -1)))],
   [/`[^`]*`/uy, (text) => constant(text.slice(1, -1).replaceAll("\r", ""))],
-  [/'(?:\\.[^']*|[^'\\\n])'/uy, (text) => constant(codeOf(unquote(text.slice(1, -1))))],
+  [/'(?:\\.[^']*|[^'\\\n])'/uy, (text) => constant(codePointOf(unquote(text.slice(1, -1))))],
   [/[+-]?(?:\d[\w.]*(?:(?<=[eE])[+-]\d+)?|\.\d\w*(?:(?<=[eE])[+-]\d+)?)/uy, readNumber],
   [/\./uy, () => ({ type: "dot" })],
   [/:=|[=|(),]/uy, (sign) => ({ type: "sign", sign })],
@@ -39,10 +39,10 @@ const TOKENS: readonly [RegExp, (text: string) => Token | undefined][] = [
 
 /** @throws {TemplateError} when an action is malformed or the template has too many tokens. */
 export function lexTemplate(text: string): Segment[] {
-  const pieces: Segment[] = [];
+  const segments: Segment[] = [];
   // Drop empty text segments: inside a loop they would use CPU time without counting towards the output size limit.
-  const addText = (piece: string) =>
-    void (piece === "" || pieces.push({ type: "text", text: piece }));
+  const addText = (literal: string) =>
+    void (literal === "" || segments.push({ type: "text", text: literal }));
   let position = 0;
   let tokenCount = 0;
   while (true) {
@@ -55,11 +55,11 @@ export function lexTemplate(text: string): Segment[] {
     const from = offset + (isTrimmedBefore ? 3 : 2);
     const action = readAction(text, offset, from, TOKENS_MAX - tokenCount);
     tokenCount += action.tokens?.length ?? 0;
-    if (action.tokens) pieces.push({ type: "action", offset, tokens: action.tokens });
+    if (action.tokens) segments.push({ type: "action", offset, tokens: action.tokens });
     position = action.end;
   }
   addText(text.slice(position));
-  return pieces;
+  return segments;
 }
 
 /**
@@ -75,9 +75,9 @@ function readAction(
   const endAt = (position: number): number | undefined => {
     const close = /(\s-)?\}\}/uy;
     close.lastIndex = position;
-    const found = close.exec(text);
-    if (!found) return undefined;
-    if (found[1] === undefined) return close.lastIndex;
+    const match = close.exec(text);
+    if (!match) return undefined;
+    if (match[1] === undefined) return close.lastIndex;
     const rest = /\s*/uy;
     rest.lastIndex = close.lastIndex;
     rest.exec(text);
@@ -107,19 +107,19 @@ function readAction(
 function readToken(text: string, position: number, offset: number, tokens: Token[]): number {
   for (const [pattern, make] of TOKENS) {
     pattern.lastIndex = position;
-    const found = pattern.exec(text)?.[0];
-    if (found === undefined) continue;
-    const token = make(found);
-    if (!token) throw new TemplateError("invalid constant", offset, found);
+    const match = pattern.exec(text)?.[0];
+    if (match === undefined) continue;
+    const token = make(match);
+    if (!token) throw new TemplateError("invalid constant", offset, match);
     tokens.push(token);
-    return position + found.length;
+    return position + match.length;
   }
   const word = /\S*/uy;
   word.lastIndex = position;
-  const found = word.exec(text)?.[0] ?? "";
-  const isOpen = /^["'`]/.test(found) && !text.slice(position).includes("}}");
-  const why = isOpen ? "unclosed action: add }}" : "unexpected text in action";
-  throw new TemplateError(why, offset, found.replace(/\}\}[\s\S]*$/, ""));
+  const match = word.exec(text)?.[0] ?? "";
+  const isUnclosed = /^["'`]/.test(match) && !text.slice(position).includes("}}");
+  const reason = isUnclosed ? "unclosed action: add }}" : "unexpected text in action";
+  throw new TemplateError(reason, offset, match.replace(/\}\}[\s\S]*$/, ""));
 }
 
 function constant(value: string | bigint | number | undefined): Token | undefined {
@@ -146,16 +146,16 @@ function unquote(text: string): string | undefined {
   const result = text.replace(escapes, (_all, byte, short, long, octal, letter) => {
     const hex: unknown = byte ?? short ?? long;
     const code = typeof hex === "string" ? Number.parseInt(hex, 16) : Number.parseInt(octal, 8);
-    const known = Object.hasOwn(ESCAPES, letter) ? ESCAPES[letter] : undefined;
+    const escaped = Object.hasOwn(ESCAPES, letter) ? ESCAPES[letter] : undefined;
     if (letter === undefined && code <= 0x10ffff) return String.fromCodePoint(code);
-    if (letter === undefined || known === undefined) isValid = false;
-    return known ?? "";
+    if (letter === undefined || escaped === undefined) isValid = false;
+    return escaped ?? "";
   });
   return isValid ? result : undefined;
 }
 
 /** Returns the code point of a character constant. Returns undefined if the text is not exactly one character. */
-function codeOf(text: string | undefined): bigint | undefined {
+function codePointOf(text: string | undefined): bigint | undefined {
   const [first, ...more] = text ?? "";
   const code = first?.codePointAt(0);
   return code === undefined || more.length > 0 ? undefined : BigInt(code);

@@ -59,7 +59,7 @@ class Parser {
   readonly named = new Map<string, Node[]>();
   readonly rootFields: Template["rootFields"] = [];
   readonly #functions: ReadonlySet<string>;
-  readonly #pieces: readonly Segment[];
+  readonly #segments: readonly Segment[];
   #next = 0;
   /** Variables in scope. */
   #variables = ["$"];
@@ -69,10 +69,10 @@ class Parser {
    * The number of enclosing `with` and `range` blocks. Inside them, `.` is not the root data. The value is Infinity
    * inside a `define` block, where neither `.` nor `$` is the root data.
    */
-  #otherDot = 0;
+  #dotRebindDepth = 0;
 
-  constructor(pieces: readonly Segment[], functions: ReadonlySet<string>) {
-    this.#pieces = pieces;
+  constructor(segments: readonly Segment[], functions: ReadonlySet<string>) {
+    this.#segments = segments;
     this.#functions = functions;
   }
 
@@ -85,14 +85,14 @@ class Parser {
   /** Reads nodes up to the enclosing block's `end` or `else`, or to the end of the template. */
   #readNodes(): { nodes: Node[]; end?: { word: string; offset: number; rest: Tokens } } {
     const nodes: Node[] = [];
-    while (this.#next < this.#pieces.length) {
-      const piece = this.#pieces[this.#next++];
-      if (piece?.type === "text") nodes.push(piece);
-      if (piece?.type !== "action") continue;
-      const rest = new Tokens(piece);
+    while (this.#next < this.#segments.length) {
+      const segment = this.#segments[this.#next++];
+      if (segment?.type === "text") nodes.push(segment);
+      if (segment?.type !== "action") continue;
+      const rest = new Tokens(segment);
       const word = rest.takeKeyword();
       if (word === "end" || word === "else") {
-        return { nodes, end: { word, offset: piece.offset, rest } };
+        return { nodes, end: { word, offset: segment.offset, rest } };
       }
       const node = this.#readNode(word, rest);
       if (node) nodes.push(node);
@@ -139,11 +139,11 @@ class Parser {
     const variables = this.#variables.length;
     const pipe = this.#readPipe(rest, type === "range");
     rest.mustEnd();
-    const isOtherDot = type !== "if";
-    this.#otherDot += isOtherDot ? 1 : 0;
+    const rebindsDot = type !== "if";
+    this.#dotRebindDepth += rebindsDot ? 1 : 0;
     this.#rangeDepth += type === "range" ? 1 : 0;
     const { nodes: body, end } = this.#readInner(rest);
-    this.#otherDot -= isOtherDot ? 1 : 0;
+    this.#dotRebindDepth -= rebindsDot ? 1 : 0;
     this.#rangeDepth -= type === "range" ? 1 : 0;
     const otherwise = end.word === "else" ? this.#readElse(type, end.rest) : [];
     if (end.word === "end") end.rest.mustEnd();
@@ -167,13 +167,13 @@ class Parser {
 
   #readDefinition(name: string, rest: Tokens): void {
     rest.mustEnd();
-    const around = [this.#variables, this.#rangeDepth, this.#otherDot] as const;
+    const saved = [this.#variables, this.#rangeDepth, this.#dotRebindDepth] as const;
     this.#variables = ["$"];
     this.#rangeDepth = 0;
-    this.#otherDot = Number.POSITIVE_INFINITY;
+    this.#dotRebindDepth = Number.POSITIVE_INFINITY;
     const { nodes, end } = this.#readInner(rest);
     if (end.word !== "end") end.rest.fail("{{else}} is not allowed in a definition");
-    [this.#variables, this.#rangeDepth, this.#otherDot] = around;
+    [this.#variables, this.#rangeDepth, this.#dotRebindDepth] = saved;
     this.named.set(name, nodes);
   }
 
@@ -192,9 +192,9 @@ class Parser {
     const commands: Operand[][] = [];
     do {
       commands.push(this.#readCommand(rest, commands.length > 0));
-      // Stop at the end of the action, because Go accepts a trailing `|`.
+      // Also stop at the end of the action, because Go accepts a trailing `|` with no command after it.
     } while (rest.takeSign("|") && !rest.isAtEnd());
-    if (isAssignment) for (const name of variables) this.#mustKnow(name, rest);
+    if (isAssignment) for (const name of variables) this.#requireVariable(name, rest);
     else this.#variables.push(...variables);
     return { offset: rest.offset, variables, isAssignment, commands };
   }
@@ -212,8 +212,8 @@ class Parser {
     if (!first) return rest.fail("empty command");
     const isCalled = operands.length > 1 || hasInput;
     if (isCalled && first.type !== "function") {
-      const what = first.type === "constant" ? "a constant" : "a field";
-      rest.fail(`${what} cannot take arguments`);
+      const description = first.type === "constant" ? "a constant" : "a field";
+      rest.fail(`${description} cannot take arguments`);
     }
     if (first.type === "constant" && first.value === null) rest.fail("nil is not a command");
     return operands;
@@ -230,7 +230,7 @@ class Parser {
     else if (token?.type === "constant") operand = token;
     else if (token?.type === "word") operand = this.#readWord(token.name, rest);
     else if (token?.type === "variable") {
-      this.#mustKnow(token.name, rest);
+      this.#requireVariable(token.name, rest);
       operand = token;
     } else if (token?.type === "sign" && token.sign === "(") {
       if (++this.#depth > DEPTH_MAX)
@@ -243,8 +243,8 @@ class Parser {
     if (names.length === 0) return operand;
     if (operand.type === "constant") rest.fail("a constant has no fields");
     const isRoot =
-      (operand.type === "dot" && this.#otherDot === 0) ||
-      (operand.type === "variable" && operand.name === "$" && this.#otherDot < Infinity);
+      (operand.type === "dot" && this.#dotRebindDepth === 0) ||
+      (operand.type === "variable" && operand.name === "$" && this.#dotRebindDepth < Infinity);
     if (isRoot) this.rootFields.push({ names, offset: rest.offset });
     return { type: "fields", of: operand, names };
   }
@@ -256,7 +256,7 @@ class Parser {
     return { type: "function", name };
   }
 
-  #mustKnow(name: string, rest: Tokens): void {
+  #requireVariable(name: string, rest: Tokens): void {
     if (!this.#variables.includes(name)) rest.fail("undefined variable", name);
   }
 }
@@ -274,8 +274,8 @@ class Tokens {
     this.#tokens = tokens;
   }
 
-  fail(why: string, word?: string): never {
-    throw new TemplateError(why, this.offset, word);
+  fail(reason: string, word?: string): never {
+    throw new TemplateError(reason, this.offset, word);
   }
 
   take(): Token | undefined {
@@ -283,9 +283,9 @@ class Tokens {
   }
 
   skipSpace(): boolean {
-    const isThere = this.#tokens[this.#next]?.type === "space";
-    if (isThere) this.#next++;
-    return isThere;
+    const isPresent = this.#tokens[this.#next]?.type === "space";
+    if (isPresent) this.#next++;
+    return isPresent;
   }
 
   isAtEnd(): boolean {
@@ -305,9 +305,9 @@ class Tokens {
 
   takeSign(sign: string): boolean {
     this.skipSpace();
-    const isThere = this.isAtSign(sign);
-    if (isThere) this.#next++;
-    return isThere;
+    const isPresent = this.isAtSign(sign);
+    if (isPresent) this.#next++;
+    return isPresent;
   }
 
   takeKeyword(): string | undefined {

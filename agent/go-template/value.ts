@@ -20,14 +20,14 @@ export class ArgumentError extends Error {}
  * because it may be part of a secret.
  */
 export class TemplateError extends Error {
-  readonly why: string;
+  readonly reason: string;
   /** The position of the failing action's `{{`. */
   readonly offset: number;
   readonly word: string | undefined;
 
-  constructor(why: string, offset: number, word?: string) {
-    super(why);
-    this.why = why;
+  constructor(reason: string, offset: number, word?: string) {
+    super(reason);
+    this.reason = reason;
     this.offset = offset;
     this.word = word;
   }

@@ -10,8 +10,8 @@ import type { StateOutput } from "../../core/threads/protocol.ts";
 /** A pending wait for the outcome of one proposal on this manager. */
 export type ExpectedOutcome = {
   /**
-   * Returns the proposal's outcome once `seen` has resolved. Returns undefined before that, or if the manager stopped
-   * first.
+   * Returns the result of applying the proposal. Returns undefined if it has not been applied yet, or if the manager
+   * stopped first.
    */
   outcome(): Outcome | undefined;
   seen: Promise<void>;
@@ -36,8 +36,8 @@ export type ApplyTracker = {
   wait(index: RaftIndex, timeoutMs: number): Promise<void>;
   expect(proposalId: string): ExpectedOutcome;
   /**
-   * Returns how many Raft snapshots have been installed. Callers watch this number because no outcome is reported for a
-   * proposal that arrives as part of a snapshot.
+   * Returns how many Raft snapshots have been installed. A proposal that arrives as part of a snapshot reports no
+   * outcome, so callers use this number to detect that case.
    */
   restoreCount(): number;
   /** Releases all callers that are waiting for the outcome of a proposal. */
@@ -45,8 +45,8 @@ export type ApplyTracker = {
 };
 
 /**
- * Creates a tracker that lets callers wait until a Raft entry is applied. It calls `onAwaited(true)` when a caller
- * starts waiting, so that the state thread applies entries immediately. It calls `onAwaited(false)` when no caller is
+ * Creates a tracker that lets callers wait until a Raft entry is applied. `onAwaited` is called with true when a caller
+ * starts waiting, so that the state thread can apply entries immediately. It is called with false when no caller is
  * waiting any more.
  */
 export function createApplyTracker(options: { onAwaited(isAwaited: boolean): void }): ApplyTracker {
@@ -56,19 +56,19 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
   const outcomeWaiters = new Map<string, (outcome?: Outcome) => void>();
   const indexWaiters = new Set<{ index: RaftIndex; resolve(): void }>();
 
-  let lingering: Timer | undefined;
-  const tellAwaited = () => {
+  let lingerTimer: Timer | undefined;
+  const updateAwaited = () => {
     if (outcomeWaiters.size > 0 || indexWaiters.size > 0) {
-      clearTimeout(lingering);
-      lingering = undefined;
+      clearTimeout(lingerTimer);
+      lingerTimer = undefined;
       if (isAwaited) return;
       isAwaited = true;
       options.onAwaited(true);
       return;
     }
     if (!isAwaited) return;
-    lingering ??= setTimeout(() => {
-      lingering = undefined;
+    lingerTimer ??= setTimeout(() => {
+      lingerTimer = undefined;
       isAwaited = false;
       options.onAwaited(false);
     }, AWAITED_LINGER_MS);
@@ -76,7 +76,7 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
   const begin = (index: RaftIndex) => {
     appliedIndex = Math.max(appliedIndex, index);
     for (const waiter of indexWaiters) if (waiter.index <= appliedIndex) waiter.resolve();
-    tellAwaited();
+    updateAwaited();
   };
 
   return {
@@ -100,36 +100,36 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
         reject(new ClusterError("deadline", text, { retry: "later" }));
       }, timeoutMs);
       indexWaiters.add(waiter);
-      tellAwaited();
+      updateAwaited();
       try {
         await promise;
       } finally {
         clearTimeout(timer);
         indexWaiters.delete(waiter);
-        tellAwaited();
+        updateAwaited();
       }
     },
     expect: (proposalId) => {
       let outcome: Outcome | undefined;
       const { promise: seen, resolve } = Promise.withResolvers<void>();
-      outcomeWaiters.set(proposalId, (found) => {
+      outcomeWaiters.set(proposalId, (reported) => {
         // If the proposal is applied twice, keep the first outcome.
-        outcome ??= found;
+        outcome ??= reported;
         resolve();
       });
-      tellAwaited();
+      updateAwaited();
       return {
         outcome: () => outcome,
         seen,
         forget: () => {
           outcomeWaiters.delete(proposalId);
-          tellAwaited();
+          updateAwaited();
         },
       };
     },
     restoreCount: () => restoreCount,
     stop: () => {
-      clearTimeout(lingering);
+      clearTimeout(lingerTimer);
       for (const waiter of outcomeWaiters.values()) waiter();
     },
   };

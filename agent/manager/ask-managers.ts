@@ -39,11 +39,11 @@ export function createAskManagers(options: {
       "unavailable",
       "Cannot send a request to the managers: this node does not know the address of any manager",
     );
-    let hint: ManagerAddress | undefined;
+    let leaderHint: ManagerAddress | undefined;
     while (performance.now() < deadlineMs && !options.isStopping()) {
-      const round: ManagerAddress[] = hint ? [hint] : targets;
-      hint = undefined;
-      for (const target of round) {
+      const candidates: ManagerAddress[] = leaderHint ? [leaderHint] : targets;
+      leaderHint = undefined;
+      for (const target of candidates) {
         try {
           return await peers.request(target.nodeId, target.addr, method, params, {
             timeoutMs: Math.max(1, deadlineMs - performance.now()),
@@ -52,14 +52,14 @@ export function createAskManagers(options: {
           failure = error;
           if (!(error instanceof ClusterError)) throw error;
           if (error.code === "not-leader") {
-            hint = error.details["leader"] as ManagerAddress | undefined;
-            if (hint) break;
+            leaderHint = error.details["leader"] as ManagerAddress | undefined;
+            if (leaderHint) break;
           } else if (!TRANSIENT_CODES.has(error.code)) {
             throw error;
           }
         }
       }
-      if (!hint) await Bun.sleep(RETRY_MS);
+      if (!leaderHint) await Bun.sleep(RETRY_MS);
     }
     throw failure;
   };

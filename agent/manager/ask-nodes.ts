@@ -89,7 +89,7 @@ export function fanOutHandlers(
     if (!fanOut) return [];
     const { method, emptyResult, cacheMs } = fanOut;
     let cached: { atMs: number; nodes: Promise<object[]> } | undefined;
-    const askAll = (nodeIds: readonly NodeId[], params: object) =>
+    const queryAll = (nodeIds: readonly NodeId[], params: object) =>
       mapConcurrently(nodeIds, async (nodeId) => {
         const outcome = await askNode(deps, nodeId, query, params as never);
         return {
@@ -98,13 +98,13 @@ export function fanOutHandlers(
         };
       });
     const handler = async ({ nodeId, ...params }: { nodeId?: NodeId }) => {
-      if (nodeId !== undefined) return { nodes: await askAll([nodeId], params) };
+      if (nodeId !== undefined) return { nodes: await queryAll([nodeId], params) };
       if (cacheMs === undefined || Object.keys(params).length > 0) {
-        return { nodes: await askAll(deps.nodeIds(), params) };
+        return { nodes: await queryAll(deps.nodeIds(), params) };
       }
       const atMs = deps.monotonicMs();
       if (!cached || atMs - cached.atMs > cacheMs) {
-        cached = { atMs, nodes: askAll(deps.nodeIds(), params) };
+        cached = { atMs, nodes: queryAll(deps.nodeIds(), params) };
       }
       return { nodes: await cached.nodes };
     };
@@ -115,13 +115,13 @@ export function fanOutHandlers(
 
 async function mapConcurrently<T>(
   nodeIds: readonly NodeId[],
-  ask: (nodeId: NodeId) => Promise<T>,
+  query: (nodeId: NodeId) => Promise<T>,
 ): Promise<T[]> {
   const results: T[] = [];
   // All concurrent `work` loops share this iterator, so each node is queried exactly once.
   const queue = nodeIds.entries();
   const work = async () => {
-    for (const [index, nodeId] of queue) results[index] = await ask(nodeId);
+    for (const [index, nodeId] of queue) results[index] = await query(nodeId);
   };
   await Promise.all(Array.from({ length: Math.min(CONCURRENCY_MAX, nodeIds.length) }, work));
   return results;

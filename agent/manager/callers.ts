@@ -20,12 +20,15 @@ export type Callers = {
   requireLeader(): void;
   idOf(connection: RpcConnection): NodeId;
   /**
-   * Returns the calling node's object. The local state may lag behind a recent join or promotion. So if the node is
-   * missing or `isFit` returns false, it is read again with a linearizable read. `isFit` is not applied to that second
-   * result.
+   * Returns the calling node's object. The local state is tried first, but it may lag behind a recent join or
+   * promotion. If the node is missing there or fails `isAcceptable`, the result of a linearizable read is returned
+   * instead, without that check.
    * @throws {ClusterError} with code `forbidden` if the node was removed or has left.
    */
-  node(connection: RpcConnection, isFit?: (node: NodeObject) => boolean): Promise<NodeObject>;
+  node(
+    connection: RpcConnection,
+    isAcceptable?: (node: NodeObject) => boolean,
+  ): Promise<NodeObject>;
   /**
    * Returns the calling node's object, after checking that it is a manager.
    * @throws {ClusterError} with code `forbidden` if it is not. `advice` is appended to the message.
@@ -52,10 +55,10 @@ export function createCallers(manager: Manager, ownId: NodeId): Callers {
     assert(nodeId !== undefined, "only peers with a certificate can call this method");
     return nodeId;
   };
-  const nodeOf: Callers["node"] = async (connection, isFit = () => true) => {
+  const nodeOf: Callers["node"] = async (connection, isAcceptable = () => true) => {
     const nodeId = idOf(connection);
-    const known = manager.readLocal((view) => view.node(nodeId));
-    if (known && isFit(known) && !hasLeft(known)) return known;
+    const local = manager.readLocal((view) => view.node(nodeId));
+    if (local && isAcceptable(local) && !hasLeft(local)) return local;
     const node = await manager.read((view) => view.node(nodeId));
     if (!node || hasLeft(node)) throw removedNodeError(nodeId);
     return node;

@@ -38,7 +38,7 @@ export function certificateHandlers(options: {
   log: Logger;
 }): Pick<RpcHandlers, "issue-certificate" | "renew-certificate" | "form"> {
   const { manager, vault, sign, log } = options;
-  const enterNode = createNodeRegistrar(manager);
+  const registerNode = createNodeRegistrar(manager);
 
   return {
     "issue-certificate": async (params, connection) => {
@@ -49,7 +49,7 @@ export function certificateHandlers(options: {
       if (role === "manager") await probeJoiner(connection, options.callers.requireLeader);
       const nodeId = newId(options.random);
       const certificatePem = await sign(cluster, { csrPem: params.csrPem, nodeId, role });
-      await enterNode({
+      await registerNode({
         id: nodeId,
         spec: { Labels: {}, Role: role, Availability: params.availability },
         status: { state: "unknown", message: "", addr: peer.address },
@@ -72,16 +72,16 @@ export function certificateHandlers(options: {
       // Use a linearizable read: the caller's role may have just changed, and this manager may be a follower that has
       // not applied the change yet.
       const { expiredNodeId, certificate } = connection.peer;
-      const askingId = expiredNodeId ?? options.callers.idOf(connection);
+      const callerId = expiredNodeId ?? options.callers.idOf(connection);
       const { cluster, caller } = await manager.read((view) => ({
         cluster: clusterOf(view),
-        caller: view.node(askingId),
+        caller: view.node(callerId),
       }));
-      if (!caller || hasLeft(caller)) throw removedNodeError(askingId);
+      if (!caller || hasLeft(caller)) throw removedNodeError(callerId);
       if (expiredNodeId && certificate && !isLatestCertificate(caller.certificate, certificate)) {
         throw new ClusterError(
           "forbidden",
-          `The certificate of node ${askingId} has expired, and a newer one was already issued to that node, so its host was probably restored from an old copy of its disk. On that host, run "docker swarm leave --force" and join again`,
+          `The certificate of node ${callerId} has expired, and a newer one was already issued to that node, so its host was probably restored from an old copy of its disk. On that host, run "docker swarm leave --force" and join again`,
         );
       }
       const { id: nodeId, role } = caller;

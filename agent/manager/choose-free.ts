@@ -8,19 +8,20 @@ import { ClusterError } from "../../core/errors.ts";
 const ATTEMPTS_MAX = 100;
 
 /**
- * Picks a free value with `choose` and claims it with `take`. If `take` fails with a conflict, both steps are repeated.
- * @throws {ClusterError} if `choose` fails, or if `take` fails for a reason other than a conflict.
+ * Picks a free value with `choose` and reserves it with `claim`. If `claim` fails with a conflict, both steps are
+ * repeated.
+ * @throws {ClusterError} if `choose` fails, or if `claim` fails for a reason other than a conflict.
  */
 export async function allocateWithRetry<C, T>(
   choose: () => Promise<C>,
-  take: (chosen: C) => Promise<T>,
+  claim: (chosen: C) => Promise<T>,
 ): Promise<T> {
-  for (let count = 1; ; count++) {
+  for (let attempt = 1; ; attempt++) {
     const chosen = await choose();
     try {
-      return await take(chosen);
+      return await claim(chosen);
     } catch (error) {
-      if (!isAllocationConflict(error) || count >= ATTEMPTS_MAX) throw error;
+      if (!isAllocationConflict(error) || attempt >= ATTEMPTS_MAX) throw error;
     }
   }
 }

@@ -35,11 +35,11 @@ export type ClusterEvent = {
   nanoseconds: number;
   /** The user who made the change. Docker's events do not include this. */
   by?: string;
-  /** For the event log: the object's stack, or empty for none. Absent for nodes. */
+  /** The name of the object's stack, or empty if it is in no stack. Absent for nodes. Used only by the event log. */
   stack?: string;
   /**
-   * For the event log: the object's tracked attributes (image, replicas, state and so on) after this event. For a
-   * removal, these are the last values before it.
+   * The object's image, replicas, state and similar attributes after this event. For a removal, these are the last
+   * values before it. Used only by the event log.
    */
   tracked?: Record<string, string>;
 };
@@ -73,9 +73,9 @@ type TrackedObject = {
 };
 
 export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
-  const known = new Map<string, TrackedObject>();
+  const objects = new Map<string, TrackedObject>();
   const listeners = new Set<(event: ClusterEvent) => void>();
-  let past: ClusterEvent[] = [];
+  let recentEvents: ClusterEvent[] = [];
   let leaderId: string | undefined;
   let lastMs = 0;
   let nanoseconds = 0;
@@ -83,31 +83,33 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
   const emit = (event: Omit<ClusterEvent, "nanoseconds">) => {
     nanoseconds = event.atMs === lastMs ? nanoseconds + 1 : 0;
     lastMs = event.atMs;
-    const made = { ...event, nanoseconds };
-    past.push(made);
+    const numbered = { ...event, nanoseconds };
+    recentEvents.push(numbered);
     // Trim in batches to avoid copying the array for every event.
-    if (past.length >= 2 * PAST_EVENTS_MAX) past = past.slice(-PAST_EVENTS_MAX);
-    for (const listener of listeners) listener(made);
+    if (recentEvents.length >= 2 * PAST_EVENTS_MAX)
+      recentEvents = recentEvents.slice(-PAST_EVENTS_MAX);
+    for (const listener of listeners) listener(numbered);
   };
 
-  const take = (change: Change) => {
+  const handleChange = (change: Change) => {
     if (!hasEvents(change)) return;
-    const now = describe(change);
-    const before = known.get(change.id);
-    const attributes: Record<string, string> = { name: now.name, ...now.shown };
+    const current = describe(change);
+    const before = objects.get(change.id);
+    const attributes: Record<string, string> = { name: current.name, ...current.shown };
     if (change.kind === "update" && before) {
-      addChanges(attributes, before.tracked, now.tracked);
+      addChanges(attributes, before.tracked, current.tracked);
       // Emit no event if neither the spec nor any reported attribute changed, as when the allocator updates a service
       // after a spec change.
-      const isOwnWork = now.specVersion !== undefined && now.specVersion === before.specVersion;
-      if (isOwnWork && Object.keys(attributes).length === 1) return;
+      const isSpecUnchanged =
+        current.specVersion !== undefined && current.specVersion === before.specVersion;
+      if (isSpecUnchanged && Object.keys(attributes).length === 1) return;
     }
-    if (change.kind === "remove") known.delete(change.id);
-    else known.set(change.id, now);
+    if (change.kind === "remove") objects.delete(change.id);
+    else objects.set(change.id, current);
     const { createdAtMs, updatedAtMs } = change.object;
     const atMs = { create: createdAtMs, update: updatedAtMs, remove: nowMs() }[change.kind];
     const { table: type, kind: action, id, by } = change;
-    const { tracked } = now;
+    const { tracked } = current;
     const stack = stackOf(change);
     emit({
       type,
@@ -121,9 +123,9 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
     });
   };
 
-  const tellLeader = (nodeId: string, isLeader: boolean) => {
+  const emitLeaderEvent = (nodeId: string, isLeader: boolean) => {
     const attributes = {
-      name: known.get(nodeId)?.name ?? "",
+      name: objects.get(nodeId)?.name ?? "",
       "leader.new": String(isLeader),
       "leader.old": String(!isLeader),
     };
@@ -131,19 +133,19 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
   };
 
   return {
-    recent: () => past.slice(-PAST_EVENTS_MAX),
+    recent: () => recentEvents.slice(-PAST_EVENTS_MAX),
     listen: (handler) => {
       listeners.add(handler);
       return () => void listeners.delete(handler);
     },
-    nameOf: (id) => known.get(id)?.name || undefined,
+    nameOf: (id) => objects.get(id)?.name || undefined,
     seed: (view) => {
-      known.clear();
-      for (const node of view.nodes()) known.set(node.id, describeNode(node));
-      for (const service of view.services()) known.set(service.id, describeService(service));
+      objects.clear();
+      for (const node of view.nodes()) objects.set(node.id, describeNode(node));
+      for (const service of view.services()) objects.set(service.id, describeService(service));
     },
     take: (changes) => {
-      for (const change of changes) take(change);
+      for (const change of changes) handleChange(change);
     },
     takeStatus: (status) => {
       if (status.leaderId === undefined || status.leaderId === leaderId) return;
@@ -151,12 +153,12 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
       leaderId = status.leaderId;
       // Emit no event for the first leader seen after startup, because leadership has not changed.
       if (former === undefined) return;
-      if (known.has(former)) tellLeader(former, false);
-      tellLeader(leaderId, true);
+      if (objects.has(former)) emitLeaderEvent(former, false);
+      emitLeaderEvent(leaderId, true);
     },
     clear: () => {
-      known.clear();
-      past = [];
+      objects.clear();
+      recentEvents = [];
       leaderId = undefined;
     },
   };
@@ -165,13 +167,13 @@ export function createClusterEvents(nowMs: () => UnixMs): ClusterEventsSink {
 function addChanges(
   attributes: Record<string, string>,
   before: Record<string, string>,
-  now: Record<string, string>,
+  current: Record<string, string>,
 ): void {
-  for (const [what, value] of Object.entries(now)) {
-    const old = before[what];
+  for (const [attribute, value] of Object.entries(current)) {
+    const old = before[attribute];
     if (old === value) continue;
-    attributes[`${what}.new`] = value;
-    if (old !== undefined) attributes[`${what}.old`] = old;
+    attributes[`${attribute}.new`] = value;
+    if (old !== undefined) attributes[`${attribute}.old`] = old;
   }
 }
 

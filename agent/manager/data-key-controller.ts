@@ -18,7 +18,7 @@ import type { Manager } from "./manager.ts";
 const RPC_TIMEOUT_MS = 5_000;
 /** Polling interval while no rotation is in progress. */
 const IDLE_CHECK_MS = 5_000;
-/** Age after which every manager is assumed to have fetched a data key. */
+/** Every manager is assumed to have fetched a data key once the key is this old. */
 const KEY_SPREAD_MS = 60_000;
 /** Polling interval while a new data key is being distributed. */
 const KEY_CHECK_MS = 250;
@@ -28,7 +28,7 @@ const RESEAL_BATCHES_MAX = 20;
  * How long to keep looking for objects that use the old key after re-encryption has finished. The extra wait is needed
  * because other managers may have encrypted new objects with the old key in the meantime.
  */
-const RESEAL_AGAIN_MS = 60_000;
+const RESEAL_RECHECK_MS = 60_000;
 
 export type DataKeyController = {
   /**
@@ -52,12 +52,12 @@ export type DataKeyDeps = {
 };
 
 /** Creates the controller. The manager is passed to each call, because it is recreated when the node's role changes. */
-export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
-  const { pool, vault, log } = ports;
+export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
+  const { pool, vault, log } = deps;
 
   const learn: DataKeyController["learn"] = async ({ manager, rpc }, isCurrent) => {
     if (!vault.isMissingKeys()) return;
-    for (const { nodeId, addr } of ports.otherManagers()) {
+    for (const { nodeId, addr } of deps.otherManagers()) {
       if (!vault.isMissingKeys()) break;
       try {
         const limits = { timeoutMs: RPC_TIMEOUT_MS };
@@ -80,10 +80,10 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
   /** Encrypts values that an older version, or a backup made by one, stored in plaintext. */
   const sealOldSecrets = async (manager: Manager) => {
     if (!manager.status().isLeader || vault.isMissingKeys()) return;
-    const inClear = manager.readLocal((view) =>
+    const plaintextSecrets = manager.readLocal((view) =>
       view.secrets().filter((secret) => secret.spec.Data !== undefined),
     );
-    for (const { id, version, spec } of inClear) {
+    for (const { id, version, spec } of plaintextSecrets) {
       const set = { spec: sealSecret(vault, id, spec) };
       try {
         await manager.propose([{ type: "update", table: "secret", id, ifVersion: version, set }]);
@@ -100,7 +100,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
     const isKeyEverywhere = vault
       .keys()
       .every((key) => Date.now() - key.createdAtMs > KEY_SPREAD_MS);
-    if (!isKeyEverywhere && ports.otherManagers().length > 0) return;
+    if (!isKeyEverywhere && deps.otherManagers().length > 0) return;
     const { id, version } = cluster;
     await manager.propose([{ type: "update", table: "cluster", id, ifVersion: version, set }]);
   };
@@ -113,7 +113,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
   /**
    * Runs the next step of a data key rotation (see sealing/data-keys.ts). Returns the delay in ms until the next call.
    */
-  const followDataKeys = async (manager: Manager): Promise<number> => {
+  const advanceRotation = async (manager: Manager): Promise<number> => {
     const dataKeys = manager.readLocal((view) => view.cluster()?.dataKeys);
     vault.follow(dataKeys);
     if (!dataKeys) return IDLE_CHECK_MS;
@@ -122,7 +122,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
       if (actions.length > 0) await manager.propose(actions, mode);
       return actions.length;
     };
-    await propose((view) => planKeyAcknowledgement(view, vault, ports.nodeId));
+    await propose((view) => planKeyAcknowledgement(view, vault, deps.nodeId));
     if (!manager.status().isLeader) {
       resealed = undefined;
       return dataKeys.nextId === undefined ? IDLE_CHECK_MS : KEY_CHECK_MS;
@@ -147,7 +147,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
           );
         }
         if (resealed?.keyId !== sealingId) {
-          resealed = { keyId: sealingId, untilMs: performance.now() + RESEAL_AGAIN_MS };
+          resealed = { keyId: sealingId, untilMs: performance.now() + RESEAL_RECHECK_MS };
           log.info(
             { key: sealingId },
             "Finished re-encrypting all secrets with the cluster's current encryption key",
@@ -163,7 +163,7 @@ export function createDataKeyController(ports: DataKeyDeps): DataKeyController {
     learn,
     follow: async (manager) => {
       await sealOldSecrets(manager);
-      return followDataKeys(manager);
+      return advanceRotation(manager);
     },
   };
 }

@@ -31,44 +31,47 @@ export type Departures = {
   verifyManager(nodeId: NodeId): void;
 };
 
-export function watchDepartures(ports: {
-  /** Closes every inbound connection for which `isMeant` returns true. */
-  end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
+export function watchDepartures(deps: {
+  /** Closes every inbound connection for which `shouldClose` returns true. */
+  end(shouldClose: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   /** Returns the connection of the node's session, if this manager holds it. */
   sessionOf(nodeId: NodeId): RpcConnection | undefined;
-  /** Reads the node linearizably. @throws {ClusterError} if there is no leader. */
+  /**
+   * Reads the node with a linearizable read.
+   * @throws {ClusterError} if there is no leader.
+   */
   find(nodeId: NodeId): Promise<NodeObject | undefined>;
 }): Departures {
   const roles = new Map<NodeId, NodeRole>();
   const removed = createRecent<true>(REMOVED_MIN);
 
-  const doubted = new Set<NodeId>();
+  const verifying = new Set<NodeId>();
 
   /** Closes connections on the next tick, so that the response to the node's own leave request is sent first. */
-  const endSoon = (isMeant: (connection: RpcConnection) => boolean, reason: ClusterError) =>
-    void setImmediate(() => ports.end(isMeant, reason));
+  const closeSoon = (shouldClose: (connection: RpcConnection) => boolean, reason: ClusterError) =>
+    void setImmediate(() => deps.end(shouldClose, reason));
   const remove = (nodeId: NodeId) => {
     roles.delete(nodeId);
     removed.set(nodeId, true);
-    endSoon(({ peer }) => peer.nodeId === nodeId, removedNodeError(nodeId));
+    closeSoon(({ peer }) => peer.nodeId === nodeId, removedNodeError(nodeId));
   };
   const demote = (nodeId: NodeId) => {
     const reason = new ClusterError("forbidden", `Node ${nodeId} is no longer a manager`);
     // Keep the session open, because the node learns of its demotion through it.
-    const session = ports.sessionOf(nodeId);
-    endSoon((connection) => {
+    const session = deps.sessionOf(nodeId);
+    closeSoon((connection) => {
       const { peer } = connection;
       return peer.nodeId === nodeId && peer.role === "manager" && connection !== session;
     }, reason);
   };
-  const follow = ({ id, role }: Node) => {
+  const updateRole = ({ id, role }: Node) => {
     const wasManager = roles.get(id) === "manager";
     roles.set(id, role);
     if (wasManager && role !== "manager") demote(id);
   };
   const lookUp = async (nodeId: NodeId) => {
     try {
-      const node = await ports.find(nodeId);
+      const node = await deps.find(nodeId);
       if (!node) remove(nodeId);
       else if (node.role !== "manager") demote(nodeId);
     } catch (error) {
@@ -76,7 +79,7 @@ export function watchDepartures(ports: {
       // anyway.
       if (!(error instanceof ClusterError)) throw error;
     } finally {
-      doubted.delete(nodeId);
+      verifying.delete(nodeId);
     }
   };
 
@@ -85,7 +88,7 @@ export function watchDepartures(ports: {
     seed: (nodes) => {
       const ids = new Set(nodes.map(({ id }) => id));
       for (const id of roles.keys()) if (!ids.has(id)) remove(id);
-      for (const node of nodes) follow(node);
+      for (const node of nodes) updateRole(node);
     },
     take: (output) => {
       if (output.type !== "applied") return;
@@ -96,13 +99,13 @@ export function watchDepartures(ports: {
         if (table === "node") last.set(id, kind === "remove" ? undefined : object);
       }
       for (const [id, node] of last) {
-        if (node) follow(node);
+        if (node) updateRole(node);
         else remove(id);
       }
     },
     verifyManager: (nodeId) => {
-      if (doubted.has(nodeId)) return;
-      doubted.add(nodeId);
+      if (verifying.has(nodeId)) return;
+      verifying.add(nodeId);
       void lookUp(nodeId);
     },
   };

@@ -22,8 +22,8 @@ export const CRITICAL_BYTES = 16 * MIB;
 export const CRITICAL_UNTIL_BYTES = 48 * MIB;
 export const BALLAST_BYTES = 16 * MIB;
 /**
- * The free space required to create the ballast, a reserve file that is deleted when the disk fills up. The value
- * ensures that more than LOW_UNTIL_BYTES is still free once the ballast exists.
+ * The free space required to create the ballast, a reserve file that is deleted when the disk fills up. With this much
+ * space, the disk is still above the low-space threshold after the ballast is written.
  */
 const BALLAST_FROM_BYTES = 112 * MIB;
 const PERIOD_MS = 1_000;
@@ -80,25 +80,25 @@ export function watchDiskSpace(options: {
   const { dir, freeBytes = freeBytesOf } = options;
   const ballastPath = ballastPathOf(options.ballastDir);
   /**
-   * Number of threads that are blocked on a full disk. While it is above zero the state is critical regardless of the
-   * measured free space, because the measurement does not detect an exhausted disk quota.
+   * The number of threads that are blocked on a full disk. While any thread is blocked, the state is `critical` even if
+   * there seems to be free space, because the measurement does not detect an exhausted disk quota.
    */
-  let waitingCount = 0;
+  let blockedThreads = 0;
   const describe = (state: DiskSpace["state"], free: number): DiskSpace => ({
     state,
     freeBytes: free,
-    text: `${waitingCount > 0 ? "a write failed because the disk is full; " : ""}the file system of ${dir} has ${Math.floor(free / MIB)} MiB left, ${LOW_UNTIL_BYTES / MIB} MiB are needed`,
+    text: `${blockedThreads > 0 ? "a write failed because the disk is full; " : ""}the file system of ${dir} has ${Math.floor(free / MIB)} MiB left, ${LOW_UNTIL_BYTES / MIB} MiB are needed`,
   });
 
   let space = describe("ok", freeBytes(dir));
   const check = (): DiskSpace => {
     const free = freeBytes(dir);
-    const state = waitingCount > 0 ? "critical" : nextDiskState(space.state, free);
+    const state = blockedThreads > 0 ? "critical" : nextDiskState(space.state, free);
     const hasChanged = state !== space.state;
-    const isBallastInTheWay = state === "critical" && existsSync(ballastPath);
+    const shouldRemoveBallast = state === "critical" && existsSync(ballastPath);
     space = describe(state, free);
-    if (isBallastInTheWay) rmSync(ballastPath, { force: true });
-    if (hasChanged) options.onSpace?.(space, isBallastInTheWay);
+    if (shouldRemoveBallast) rmSync(ballastPath, { force: true });
+    if (hasChanged) options.onSpace?.(space, shouldRemoveBallast);
     if (state === "ok" && free >= BALLAST_FROM_BYTES && options.mayMakeBallast !== false) {
       makeBallast(ballastPath);
     }
@@ -113,7 +113,7 @@ export function watchDiskSpace(options: {
     space: () => space,
     check,
     writerWaits: (isWaiting) => {
-      waitingCount += isWaiting ? 1 : -1;
+      blockedThreads += isWaiting ? 1 : -1;
       check();
     },
     stop: () => clearInterval(timer),

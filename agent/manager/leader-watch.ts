@@ -47,20 +47,20 @@ export function createLeaderWatch(options: {
   const { nodeId, nameOf, nowMs = () => performance.now() } = options;
   const startedAtMs = nowMs();
   /** Time of the last message from each Raft member. Non-members are not tracked, which bounds the map. */
-  const heardAtMs = new Map<NodeId, number>();
+  const lastMessageAtMs = new Map<NodeId, number>();
   let lostAtMs: number | undefined = startedAtMs;
   let members: RaftStatus["members"] = [];
 
-  const isHeard = (id: NodeId) =>
+  const isReachable = (id: NodeId) =>
     id === nodeId ||
-    nowMs() - (heardAtMs.get(id) ?? Number.NEGATIVE_INFINITY) < UNREACHABLE_AFTER_MS;
+    nowMs() - (lastMessageAtMs.get(id) ?? Number.NEGATIVE_INFINITY) < UNREACHABLE_AFTER_MS;
 
   const describe = (id: NodeId, addr: string) => {
-    const heard = heardAtMs.get(id);
+    const lastAtMs = lastMessageAtMs.get(id);
     const since =
-      heard === undefined
+      lastAtMs === undefined
         ? "not seen since this agent started"
-        : `last seen ${Math.round((nowMs() - heard) / 1_000)} s ago`;
+        : `last seen ${Math.round((nowMs() - lastAtMs) / 1_000)} s ago`;
     const name = nameOf(id);
     return `${name === undefined ? id : `${name} (${id})`} at ${addr}, ${since}`;
   };
@@ -70,19 +70,19 @@ export function createLeaderWatch(options: {
       ({ members } = status);
       if (status.leaderId !== undefined) lostAtMs = undefined;
       else lostAtMs ??= nowMs();
-      for (const id of heardAtMs.keys()) {
-        if (!members.some((member) => member.nodeId === id)) heardAtMs.delete(id);
+      for (const id of lastMessageAtMs.keys()) {
+        if (!members.some((member) => member.nodeId === id)) lastMessageAtMs.delete(id);
       }
     },
     recordMessage: (from) => {
-      if (members.some((member) => member.nodeId === from)) heardAtMs.set(from, nowMs());
+      if (members.some((member) => member.nodeId === from)) lastMessageAtMs.set(from, nowMs());
     },
     lostMs: () => (lostAtMs === undefined ? undefined : nowMs() - lostAtMs),
-    isReachable: isHeard,
+    isReachable,
     error: () => {
       const voters = members.filter((member) => !member.isLearner);
       const needed = majority(voters.length);
-      const missing = voters.filter((member) => !isHeard(member.nodeId));
+      const missing = voters.filter((member) => !isReachable(member.nodeId));
       const list = missing.map((member) => describe(member.nodeId, member.addr)).join("; ");
       const remedy =
         missing.length > 0

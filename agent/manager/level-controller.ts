@@ -26,13 +26,13 @@ export function startLevelController(options: {
   /** The highest feature level that all managers support, and the time since which they have all supported it. */
   let common: { level: number; sinceMs: number } | undefined;
 
-  const look = async () => {
-    const { cluster, level, known } = manager.readLocal((view) => ({
+  const check = async () => {
+    const { cluster, level, currentLevel } = manager.readLocal((view) => ({
       cluster: view.cluster(),
       level: Math.min(commonLevel(view) ?? 0, ownLevel),
-      known: clusterLevel(view),
+      currentLevel: clusterLevel(view),
     }));
-    if (!manager.status().isLeader || !cluster || level <= known) {
+    if (!manager.status().isLeader || !cluster || level <= currentLevel) {
       common = undefined;
       return;
     }
@@ -43,13 +43,13 @@ export function startLevelController(options: {
       { type: "update", table: "cluster", id, ifVersion: version, set: { level } },
     ]);
     log.info(
-      { was: known, is: level },
+      { was: currentLevel, is: level },
       "Enabled newer shoal features in the cluster (raised its feature level), because all managers now support them",
     );
   };
 
   const timer = setInterval(() => {
-    look().catch((error: unknown) => {
+    check().catch((error: unknown) => {
       // Expected if the leader changed or the cluster object was updated concurrently. The next timer tick retries.
       if (!(error instanceof ClusterError)) throw error;
       log.debug(
@@ -58,5 +58,5 @@ export function startLevelController(options: {
       );
     });
   }, PERIOD_MS);
-  return { look, stop: () => clearInterval(timer) };
+  return { look: check, stop: () => clearInterval(timer) };
 }

@@ -22,13 +22,13 @@ export function watchManagerDisk(options: {
   const { dataDir, log } = options;
   const raftDir = join(dataDir, "raft");
   mkdirSync(raftDir, { recursive: true, mode: 0o700 });
-  let handOverAtMs = 0;
-  const handOver = () => {
+  let nextTransferAtMs = 0;
+  const transferLeadershipIfLow = () => {
     const manager = options.manager();
-    if (!manager || disk.space().state === "ok" || performance.now() < handOverAtMs) return;
+    if (!manager || disk.space().state === "ok" || performance.now() < nextTransferAtMs) return;
     const { isLeader, members } = manager.status();
     if (!isLeader || members.filter((m) => !m.isLearner).length < 2) return;
-    handOverAtMs = performance.now() + HANDOVER_RETRY_MS;
+    nextTransferAtMs = performance.now() + HANDOVER_RETRY_MS;
     manager.transferLeadership().then(
       () =>
         log.info(
@@ -52,7 +52,7 @@ export function watchManagerDisk(options: {
         log.error(details, "Disk space is low: this manager rejects changes until space is freed");
       options.manager()?.useDisk(space);
     },
-    onCheck: handOver,
+    onCheck: transferLeadershipIfLow,
   });
   return disk;
 }
@@ -69,7 +69,7 @@ export async function waitForDiskSpace(options: {
   log: Logger;
 }): Promise<void> {
   const { dataDir, log } = options;
-  let saidAtMs = Number.NEGATIVE_INFINITY;
+  let loggedAtMs = Number.NEGATIVE_INFINITY;
   const disk = watchDiskSpace({
     dir: dataDir,
     ballastDir: join(dataDir, "raft"),
@@ -78,8 +78,8 @@ export async function waitForDiskSpace(options: {
   while (disk.check().freeBytes < START_BYTES_MIN && !options.isStopping()) {
     const text = `This node is waiting for disk space: ${disk.space().text}. Free up space on that file system`;
     options.onTrouble(text);
-    if (performance.now() - saidAtMs >= START_SPACE_LOG_MS) {
-      saidAtMs = performance.now();
+    if (performance.now() - loggedAtMs >= START_SPACE_LOG_MS) {
+      loggedAtMs = performance.now();
       log.error(text);
     }
     await Bun.sleep(RETRY_MS);

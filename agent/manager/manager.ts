@@ -125,8 +125,8 @@ export type Manager = {
    */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
   /**
-   * Runs `read` on up-to-date state (a linearizable read). The read fails once there has been no leader for
-   * STALE_AFTER_MS. If `onStale` is given, the read uses the local state instead of failing, and calls `onStale`.
+   * Runs `read` on up-to-date state (a linearizable read). If the cluster has had no leader for too long, the read
+   * fails. If `onStale` is given, it instead uses the local state after STALE_AFTER_MS, and calls `onStale`.
    * @throws {ClusterError} with code `no-quorum` (the message names the missing managers) or `deadline`.
    */
   read<T>(read: (view: ClusterView) => T, onStale?: (staleness: Staleness) => void): Promise<T>;
@@ -137,8 +137,8 @@ export type Manager = {
   leaderLost(): { lostMs: number; error: ClusterError } | undefined;
   /** Returns why this manager has stopped participating in Raft, or undefined if it participates normally. */
   withdrawalReason(): ClusterError | undefined;
-  /** Stops participating in Raft, and rejects further requests with the error `why`. */
-  withdraw(why: ClusterError): void;
+  /** Stops participating in Raft, and rejects further requests with the error `reason`. */
+  withdraw(reason: ClusterError): void;
   /**
    * Returns a snapshot of the whole cluster state. If there is no leader, the snapshot may be outdated and `onStale` is
    * called.
@@ -147,8 +147,7 @@ export type Manager = {
     onStale: (staleness: Staleness) => void,
   ): Promise<{ index: RaftIndex; data: Uint8Array }>;
   /**
-   * Call when the leader has sent a new list of managers, that is, when `ManagerOptions.namedManagers` returns a
-   * different value.
+   * Call when the leader has sent a new list of managers. The list is then read again from the `namedManagers` option.
    */
   managersNamed(): void;
   /** Call when the disk space state has changed. */
@@ -213,7 +212,7 @@ export async function startManagerWithWorkers(
   /** The main thread's reader of the state database. Undefined during startup and after `stop`. */
   let reader: StateReader | undefined;
   const readIfOpen = <T>(read: (view: ClusterView) => T) => reader?.read(read);
-  const standing = createMembershipStatus({
+  const membership = createMembershipStatus({
     nodeId,
     nameOf: (id) => readIfOpen((view) => view.node(id)?.description?.Hostname),
     isEvicted: options.isEvicted,
@@ -225,18 +224,18 @@ export async function startManagerWithWorkers(
   const routes = createPeerRoutes({
     nodeId,
     consensus,
-    standing,
+    membership,
     tls: options.tls,
     lastKnownAddr: options.lastKnownAddr,
     sendRaft: options.sendRaft,
     level: () => readIfOpen(clusterLevel) ?? FIRST_LEVEL,
   });
-  const barrier = createReadBarrier({ consensus, standing, applied });
+  const barrier = createReadBarrier({ consensus, membership, applied });
   const { forwardProposal } = options;
   const proposer = createProposer({
     nodeId,
     consensus,
-    standing,
+    membership,
     applied,
     barrier,
     forwardProposal,
@@ -245,13 +244,13 @@ export async function startManagerWithWorkers(
     setCompaction(consensus, readIfOpen);
     routes.syncPeers();
   };
-  standing.listen(() => {
+  membership.listen(() => {
     routes.syncPeers();
-    options.onStatus(standing.status());
+    options.onStatus(membership.status());
   });
   handleStateOutput(options, workers, (output) => {
     if (output.type === "outdated") {
-      standing.withdraw(outdated(output.level));
+      membership.withdraw(outdated(output.level));
       return;
     }
     applied.take(output);
@@ -261,36 +260,37 @@ export async function startManagerWithWorkers(
     if (isClusterChanged) clusterChanged();
     options.onStateOutput(output);
   });
-  handleConsensusOutput(options, workers, standing, routes);
+  handleConsensusOutput(options, workers, membership, routes);
 
   const ready = await initThreads(options, workers);
   applied.begin(ready.appliedIndex);
   // Use the status from the `init` response only if no `status-changed` event has arrived yet, because such an event is
   // newer.
-  if (standing.status().members.length === 0) standing.begin(ready.status);
-  const tellNamed = () => consensus.notify({ type: "named", managers: options.namedManagers() });
-  tellNamed();
+  if (membership.status().members.length === 0) membership.begin(ready.status);
+  const sendManagerList = () =>
+    consensus.notify({ type: "named", managers: options.namedManagers() });
+  sendManagerList();
   const stateReader = workers.openReader();
   reader = stateReader;
   clusterChanged();
   let clock: ClockError | undefined;
-  const followClock = (next: ClockError | undefined) => {
+  const updateClock = (next: ClockError | undefined) => {
     if (next?.aheadMs === clock?.aheadMs) return;
     clock = next;
     state.notify({ type: "clock", aheadMs: next?.aheadMs ?? 0 });
   };
-  followClock(options.tls?.clock);
+  updateClock(options.tls?.clock);
   const pulse = setInterval(() => {
-    if (standing.status().isLeader) state.notify({ type: "pulse" });
+    if (membership.status().isLeader) state.notify({ type: "pulse" });
   }, PULSE_MS);
 
   return {
     ...consensusOperations(consensus),
-    status: standing.shownStatus,
+    status: membership.shownStatus,
     propose: (actions, mode = "all", by) => {
-      const whose = by === undefined ? {} : { by };
+      const actor = by === undefined ? {} : { by };
       const id = newId(options.random);
-      return proposer.propose({ id, atMs: clusterTimeMs(clock), mode, actions, ...whose });
+      return proposer.propose({ id, atMs: clusterTimeMs(clock), mode, actions, ...actor });
     },
     proposeRaw: proposer.propose,
     proposeAsLeader: proposer.proposeAsLeader,
@@ -302,28 +302,31 @@ export async function startManagerWithWorkers(
       });
     },
     readLocal: stateReader.read,
-    withdrawalReason: standing.withdrawalReason,
-    withdraw: standing.withdraw,
+    withdrawalReason: membership.withdrawalReason,
+    withdraw: membership.withdraw,
     leaderLost: () => {
-      const lostMs = standing.watch.lostMs();
+      const lostMs = membership.watch.lostMs();
       if (lostMs === undefined || lostMs < STALE_AFTER_MS) return undefined;
-      return { lostMs, error: standing.withdrawalReason() ?? standing.watch.error() };
+      return { lostMs, error: membership.withdrawalReason() ?? membership.watch.error() };
     },
     snapshot: async (onStale) => {
       const leaderLostMs = await barrier.pass(true);
-      const answer = await state.request({ type: "snapshot" }, { timeoutMs: SNAPSHOT_TIMEOUT_MS });
-      assert(answer.type === "snapshot", "unexpected response to snapshot");
-      const { index, data } = answer;
+      const response = await state.request(
+        { type: "snapshot" },
+        { timeoutMs: SNAPSHOT_TIMEOUT_MS },
+      );
+      assert(response.type === "snapshot", "unexpected response to snapshot");
+      const { index, data } = response;
       if (leaderLostMs !== undefined) onStale({ index, leaderLostMs });
       return { index, data };
     },
     setTls: (tls) => {
       routes.setTls(tls);
-      followClock(tls.clock);
+      updateClock(tls.clock);
     },
-    managersNamed: tellNamed,
+    managersNamed: sendManagerList,
     useDisk: (space) => {
-      standing.useDisk(space);
+      membership.useDisk(space);
       routes.syncPeers();
       state.notify({ type: "hold", isHeld: space.state !== "ok" });
     },
@@ -332,8 +335,8 @@ export async function startManagerWithWorkers(
       consensus.notify({ type: "peer-unreachable", nodeId: peer });
     },
     receiveRaft: (from, data, fromHost) => {
-      if (!standing.mayExchangeWith(from)) return;
-      standing.watch.recordMessage(from);
+      if (!membership.mayExchangeWith(from)) return;
+      membership.watch.recordMessage(from);
       if (fromHost !== undefined) routes.seen(from, fromHost);
       consensus.notify({ type: "peer-message", from, data });
     },
@@ -358,9 +361,12 @@ function consensusOperations(
 ): Pick<Manager, "freshStatus" | "changeMembership" | "transferLeadership"> {
   return {
     freshStatus: async () => {
-      const answer = await consensus.request({ type: "status" }, { timeoutMs: STATUS_TIMEOUT_MS });
-      assert(answer.type === "status", "unexpected response to status");
-      return answer.status;
+      const response = await consensus.request(
+        { type: "status" },
+        { timeoutMs: STATUS_TIMEOUT_MS },
+      );
+      assert(response.type === "status", "unexpected response to status");
+      return response.status;
     },
     changeMembership: async (change) => {
       const limits = { timeoutMs: PROPOSE_TIMEOUT_MS };
@@ -375,11 +381,11 @@ function consensusOperations(
   };
 }
 
-/** Handles the state thread's exit, disk and warning events, and passes all other output to `hear`. */
+/** Handles the state thread's exit, disk and warning events, and passes all other output to `onOutput`. */
 function handleStateOutput(
   options: ManagerOptions,
   { state }: ManagerWorkers,
-  hear: (output: StateOutput) => void,
+  onOutput: (output: StateOutput) => void,
 ): void {
   state.onExit((exit) => {
     if (!exit.wasAsked) options.onCrash("state", exit.code, exit.error);
@@ -387,27 +393,27 @@ function handleStateOutput(
   state.onOutput((output) => {
     if (output.type === "disk-full") options.onDiskFull?.(output.isFull);
     else if (output.type === "warning") options.log.warn(output.message);
-    else hear(output);
+    else onOutput(output);
   });
 }
 
 function handleConsensusOutput(
   options: ManagerOptions,
   { consensus }: ManagerWorkers,
-  standing: MembershipStatus,
+  membership: MembershipStatus,
   routes: PeerRoutes,
 ): void {
   consensus.onExit((exit) => {
     if (!exit.wasAsked) options.onCrash("consensus", exit.code, exit.error);
   });
-  const tellFault = faultLog(options.log);
+  const logFault = faultLog(options.log);
   consensus.onOutput((output) => {
     switch (output.type) {
       case "send":
         routes.send(output.to, output.data);
         return;
       case "status-changed":
-        standing.take(output.status);
+        membership.take(output.status);
         return;
       case "line-failed":
         routes.failed(output.nodeId);
@@ -417,7 +423,7 @@ function handleConsensusOutput(
         return;
       case "rejected":
         if (output.fault === undefined) options.onUnknownPeer(output.nodeId);
-        else tellFault(output.nodeId, output.fault);
+        else logFault(output.nodeId, output.fault);
         return;
       case "removed":
         options.onRemoved();
@@ -430,12 +436,12 @@ function handleConsensusOutput(
 
 /** Returns a rate-limited logger for protocol violations by other managers. */
 function faultLog(log: Logger) {
-  const toldAtMs = new Map<NodeId, number>();
+  const loggedAtMs = new Map<NodeId, number>();
   return (peer: NodeId, fault: string): void => {
     const nowMs = performance.now();
-    if (nowMs - (toldAtMs.get(peer) ?? Number.NEGATIVE_INFINITY) < FAULT_LOG_MS) return;
+    if (nowMs - (loggedAtMs.get(peer) ?? Number.NEGATIVE_INFINITY) < FAULT_LOG_MS) return;
     // This map stays small, because faults are reported only for Raft members.
-    toldAtMs.set(peer, nowMs);
+    loggedAtMs.set(peer, nowMs);
     log.error(
       { peer, fault },
       "Rejected an invalid Raft message from a manager. Check that host's memory and disk, then remove the node and join it again",
@@ -457,7 +463,10 @@ function setCompaction(
   });
 }
 
-/** Initializes both threads. @throws {ClusterError} if either fails to start; both are then stopped. */
+/**
+ * Initializes the state and Raft threads.
+ * @throws {ClusterError} if either fails to start. Both threads are then stopped.
+ */
 async function initThreads(
   options: ManagerOptions,
   { consensus, state, line, raftDir, stateDir }: ManagerWorkers,

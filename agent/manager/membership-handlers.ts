@@ -107,14 +107,16 @@ async function addToRaft(
   nodeId: NodeId,
   addr: string,
 ): Promise<RpcMethods["raft-join"]["result"]> {
-  const member = () => manager.status().members.find((one) => one.nodeId === nodeId);
+  const member = () => manager.status().members.find((peer) => peer.nodeId === nodeId);
   const deadlineMs = performance.now() + RAFT_JOIN_TIMEOUT_MS;
   /** Applies one membership change, retrying while another change is in progress or the learner is catching up. */
-  const change = async (wish: () => Parameters<Manager["changeMembership"]>[0] | undefined) => {
+  const applyChange = async (
+    nextChange: () => Parameters<Manager["changeMembership"]>[0] | undefined,
+  ) => {
     for (;;) {
       try {
-        const due = wish();
-        if (due) await manager.changeMembership(due);
+        const pending = nextChange();
+        if (pending) await manager.changeMembership(pending);
         return;
       } catch (error) {
         const canWait =
@@ -126,10 +128,10 @@ async function addToRaft(
       }
     }
   };
-  const found = member();
-  if (!found) await change(() => ({ type: "add-learner", nodeId, addr }));
-  else if (found.addr !== addr) await change(() => ({ type: "set-addr", nodeId, addr }));
-  await change(() =>
+  const existing = member();
+  if (!existing) await applyChange(() => ({ type: "add-learner", nodeId, addr }));
+  else if (existing.addr !== addr) await applyChange(() => ({ type: "set-addr", nodeId, addr }));
+  await applyChange(() =>
     member()?.isLearner === false ? undefined : { type: "promote" as const, nodeId },
   );
   const set = { managerAddr: addr };
@@ -144,16 +146,16 @@ async function removeFromRaft(
   force: boolean,
 ): Promise<void> {
   const { members } = await manager.freshStatus();
-  if (!members.some((one) => one.nodeId === nodeId)) return;
-  const rest = members.filter((one) => !one.isLearner && one.nodeId !== nodeId);
-  if (rest.length === 0) {
+  if (!members.some((peer) => peer.nodeId === nodeId)) return;
+  const remaining = members.filter((peer) => !peer.isLearner && peer.nodeId !== nodeId);
+  if (remaining.length === 0) {
     throw new ClusterError(
       "failed-precondition",
       "attempting to demote the last manager of the swarm",
     );
   }
-  const reachable = rest.filter((one) => one.nodeId === ownId || one.isReachable).length;
-  if (reachable < majority(rest.length) && !force) {
+  const reachable = remaining.filter((peer) => peer.nodeId === ownId || peer.isReachable).length;
+  if (reachable < majority(remaining.length) && !force) {
     throw new ClusterError(
       "failed-precondition",
       "can't remove member from the raft: this would result in a loss of quorum",

@@ -30,7 +30,7 @@ export type MembershipStatus = {
   listen(handler: () => void): () => void;
   /** Resolves at the next status change or at the timeout. */
   waitForChange(timeoutMs: number): Promise<void>;
-  withdraw(why: ClusterError): void;
+  withdraw(reason: ClusterError): void;
   withdrawalReason(): ClusterError | undefined;
   useDisk(space: DiskSpace): void;
   /** Whether Raft messages may be exchanged with that peer. */
@@ -67,10 +67,10 @@ export function createMembershipStatus(options: {
     members: [],
   };
   let space: DiskSpace | undefined;
-  let aside: ClusterError | undefined;
+  let withdrawal: ClusterError | undefined;
 
-  const change = (next: RaftStatus) => {
-    status = aside ? withoutLeader(next) : next;
+  const setStatus = (next: RaftStatus) => {
+    status = withdrawal ? withoutLeader(next) : next;
     watch.observe(status);
     for (const listener of listeners) listener();
   };
@@ -79,7 +79,7 @@ export function createMembershipStatus(options: {
     return () => void listeners.delete(handler);
   };
   const rejectIfWithdrawn = () => {
-    if (aside) throw aside;
+    if (withdrawal) throw withdrawal;
   };
   const rejectIfDiskLow = () => {
     if (!space || space.state === "ok") return;
@@ -93,8 +93,8 @@ export function createMembershipStatus(options: {
     watch,
     status: () => status,
     shownStatus: () => {
-      // Do not report managers as unreachable right after the leader is lost, because they may not have sent a message
-      // yet.
+      // Do not report reachability right after the leader is lost. Followers do not send messages to each other until
+      // an election starts, so they would all appear unreachable.
       if ((watch.lostMs() ?? 0) < STALE_AFTER_MS) return status;
       const members = status.members.map((m) => ({
         ...m,
@@ -103,39 +103,39 @@ export function createMembershipStatus(options: {
       return { ...status, members };
     },
     begin: (first) => {
-      status = aside ? withoutLeader(first) : first;
+      status = withdrawal ? withoutLeader(first) : first;
       watch.observe(status);
     },
     take: (next) => {
       if (next.leaderId !== status.leaderId || next.term !== status.term) {
         log.info({ term: next.term, leader: next.leaderId }, "The Raft leader or term changed");
       }
-      change(next);
+      setStatus(next);
     },
     listen,
     waitForChange: async (timeoutMs) => {
       const { promise, resolve } = Promise.withResolvers<void>();
-      const end = listen(resolve);
+      const unsubscribe = listen(resolve);
       const timer = setTimeout(resolve, timeoutMs);
       await promise;
       clearTimeout(timer);
-      end();
+      unsubscribe();
     },
-    withdraw: (why) => {
-      if (aside?.message === why.message) return;
-      aside = why;
+    withdraw: (reason) => {
+      if (withdrawal?.message === reason.message) return;
+      withdrawal = reason;
       log.error(
-        { err: why.message },
+        { err: reason.message },
         "This manager has stopped participating in Raft and now rejects requests",
       );
-      change(status);
+      setStatus(status);
     },
-    withdrawalReason: () => aside,
+    withdrawalReason: () => withdrawal,
     useDisk: (next) => {
       space = next;
     },
     mayExchangeWith: (peer) =>
-      aside === undefined &&
+      withdrawal === undefined &&
       space?.state !== "critical" &&
       (status.members.some((m) => m.nodeId === peer) || options.isEvicted?.(peer) !== true),
     rejectIfWithdrawn,

@@ -33,18 +33,18 @@ export function startMeshKeys(options: {
   let isRunning = false;
   let isStopped = false;
 
-  const step = async (): Promise<void> => {
+  const reconcile = async (): Promise<void> => {
     if (!manager.status().isLeader) return;
     const atMs = nowMs();
-    const { cluster, due } = manager.readLocal((view) => ({
+    const { cluster, plan } = manager.readLocal((view) => ({
       cluster: view.cluster(),
-      due: planMeshKeys(view, atMs),
+      plan: planMeshKeys(view, atMs),
     }));
-    if (!cluster || !due.isDue) return;
-    const meshKeys: MeshKey[] = [...due.kept];
-    if (due.isNewWanted) {
-      const before = (cluster.meshKeys ?? []).map((key) => key.id);
-      const id = withFreeEpoch(newId(random), before);
+    if (!cluster || !plan.isDue) return;
+    const meshKeys: MeshKey[] = [...plan.kept];
+    if (plan.isNewWanted) {
+      const existingIds = (cluster.meshKeys ?? []).map((key) => key.id);
+      const id = withFreeEpoch(newId(random), existingIds);
       const secret = sealMeshKey(vault, id, random.bytes(KEY_BYTES));
       meshKeys.push({ id, secret, createdAtMs: atMs });
     }
@@ -65,7 +65,7 @@ export function startMeshKeys(options: {
   const run = () => {
     if (isRunning || isStopped) return;
     isRunning = true;
-    step()
+    reconcile()
       .catch((error: unknown) => {
         // Expected if the leader changed, the cluster object was updated concurrently, or there is no data key yet to
         // encrypt the new key with. The next periodic run retries.

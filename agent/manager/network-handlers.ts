@@ -24,34 +24,34 @@ export function networkHandlers(options: {
   "attach" | "attachment-names" | "detach" | "find-network" | "mesh-state" | "net-doctor"
 > {
   const { manager, callers, random } = options;
-  const inTurn = createSerialQueue();
+  const serialize = createSerialQueue();
   return {
     attach: async (params, connection) => {
       callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
       const choose = () =>
         manager.read((view) => planAttachment(view, { ...params, nodeId }, random));
-      const take = async ({ network, object, isNew }: ReturnType<typeof planAttachment>) => {
+      const claim = async ({ network, object, isNew }: ReturnType<typeof planAttachment>) => {
         if (isNew) await manager.propose([{ type: "create", table: "attachment", object }]);
         const { gateway = "", spec } = network;
         const { id, address, address6 } = object;
-        const six = address6 === undefined ? {} : { address6 };
+        const ipv6 = address6 === undefined ? {} : { address6 };
         const config = spec.ConfigFrom === undefined ? {} : { configFrom: spec.ConfigFrom };
-        const named = { networkName: spec.Name, networkId: network.id };
-        return { id, ...named, address, ...six, gateway, ...config };
+        const networkFields = { networkName: spec.Name, networkId: network.id };
+        return { id, ...networkFields, address, ...ipv6, gateway, ...config };
       };
-      return inTurn(() => allocateWithRetry(choose, take));
+      return serialize(() => allocateWithRetry(choose, claim));
     },
     "attachment-names": async ({ attachments }, connection) => {
       callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
-      const own = await manager.read((view) => {
-        // This throws if the cluster's feature level is too low for container hostnames. No hostnames are lost, because
-        // the node keeps reporting them until they appear in its assignments.
+      const nodeAttachments = await manager.read((view) => {
+        // `requireLevel` throws if some manager is too old to store container hostnames. No hostnames are lost: the
+        // node keeps reporting them until they appear in its assignments.
         requireLevel(view, ATTACHMENT_NAMES_LEVEL, "hostnames of standalone containers");
         return attachments.filter(({ id }) => view.attachment(id)?.nodeId === nodeId);
       });
-      const actions = own.map(
+      const actions = nodeAttachments.map(
         ({ id, ...set }) => ({ type: "update", table: "attachment", id, set }) as const,
       );
       if (actions.length > 0) await manager.propose(actions, "each");
@@ -60,10 +60,12 @@ export function networkHandlers(options: {
     detach: async ({ ids }, connection) => {
       callers.requireLeader();
       const { id: nodeId } = await callers.node(connection);
-      const own = await manager.read((view) =>
+      const nodeAttachments = await manager.read((view) =>
         ids.filter((id) => view.attachment(id)?.nodeId === nodeId),
       );
-      const actions = own.map((id) => ({ type: "remove", table: "attachment", id }) as const);
+      const actions = nodeAttachments.map(
+        (id) => ({ type: "remove", table: "attachment", id }) as const,
+      );
       if (actions.length > 0) await manager.propose(actions, "each");
       return {};
     },
@@ -75,8 +77,8 @@ export function networkHandlers(options: {
     },
     "mesh-state": async ({ encryption }, connection) => {
       callers.requireLeader();
-      const { id, encryption: known } = await callers.node(connection);
-      if (isDeepStrictEqual(known, encryption)) return {};
+      const { id, encryption: stored } = await callers.node(connection);
+      if (isDeepStrictEqual(stored, encryption)) return {};
       await manager.propose([{ type: "update", table: "node", id, set: { encryption } }]);
       return {};
     },

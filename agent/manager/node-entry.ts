@@ -28,19 +28,19 @@ export function createNodeRegistrar(
    * that are already taken; the proposal is then rejected and retried with new values.
    */
   const choose = async (count: number) => {
-    const answer = await manager.state.request({ type: "choose-places", count });
-    assert(answer.type === "places", "unexpected response to choose-places");
-    return answer.places;
+    const response = await manager.state.request({ type: "choose-places", count });
+    assert(response.type === "places", "unexpected response to choose-places");
+    return response.places;
   };
   /** Creates the given nodes, up to the number of unused node indexes. Returns how many were created. */
-  const enter = (nodes: readonly NewNode[]): Promise<number> =>
+  const createNodes = (nodes: readonly NewNode[]): Promise<number> =>
     allocateWithRetry(
       () => choose(nodes.length),
-      async (places) => {
-        const actions = places.flatMap((place, at) => {
-          const node = nodes[at];
+      async (allocations) => {
+        const actions = allocations.flatMap((allocation, index) => {
+          const node = nodes[index];
           return node
-            ? [{ type: "create", table: "node", object: { ...node, ...place } } as const]
+            ? [{ type: "create", table: "node", object: { ...node, ...allocation } } as const]
             : [];
         });
         await manager.propose(actions);
@@ -53,7 +53,7 @@ export function createNodeRegistrar(
       const batch = waiting.slice(0, NODES_PER_PROPOSAL_MAX);
       waiting = waiting.slice(batch.length);
       try {
-        const count = await enter(batch.map(({ node }) => node));
+        const count = await createNodes(batch.map(({ node }) => node));
         for (const waiter of batch.slice(0, count)) waiter.resolve();
         waiting.unshift(...batch.slice(count));
       } catch (error) {

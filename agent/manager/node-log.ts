@@ -15,8 +15,8 @@ export function logNodeStates(options: {
     const manager = type === "node" && state !== undefined ? leading() : undefined;
     if (!manager) return;
     const why = manager.readLocal((view) => view.node(id)?.status.message) ?? "";
-    const about = { node: attributes["name"], state, was: attributes["state.old"] };
-    if (state === "ready") log.info(about, "A node's status changed to ready");
-    else log.warn({ ...about, ...(why === "" ? {} : { why }) }, `Node is ${state}`);
+    const fields = { node: attributes["name"], state, was: attributes["state.old"] };
+    if (state === "ready") log.info(fields, "A node's status changed to ready");
+    else log.warn({ ...fields, ...(why === "" ? {} : { why }) }, `Node is ${state}`);
   });
 }

@@ -31,11 +31,11 @@ export type AdmissionFacts = {
 export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): void {
   if (facts.wasRemoved) throw removedNodeError(peer.nodeId ?? "");
   if (peer.role !== "manager" || call.level >= facts.level) return;
-  // A manager with an outdated version is normally denied only the manager methods. On version 0.1.0 it is denied every
-  // method, including opening a session. The reason is that its `docker info` shows an error only if the session is
-  // rejected with the `nodeRemoved` text.
-  const isMute = call.level === FIRST_LEVEL;
-  if (call.role !== "manager" && !isMute) return;
+  // A manager with an outdated version is normally denied only the manager methods. A manager on version 0.1.0 is
+  // denied every method, including opening a session. Otherwise its `docker info` would show no error: that version
+  // reports only a session that is rejected with the `nodeRemoved` text.
+  const isFirstRelease = call.level === FIRST_LEVEL;
+  if (call.role !== "manager" && !isFirstRelease) return;
   throw new ClusterError(
     "failed-precondition",
     `The shoal version on this host is older than the cluster (feature level ${call.level}, required ${facts.level}), so this manager ${PEER_ERROR_TEXTS.nodeRemoved}. Install the cluster's version of shoal on this host. Its containers keep running`,

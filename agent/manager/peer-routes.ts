@@ -38,7 +38,7 @@ export type PeerRoutes = {
 export function createPeerRoutes(options: {
   nodeId: NodeId;
   consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
-  standing: MembershipStatus;
+  membership: MembershipStatus;
   /** The TLS identity with which the Raft thread connects directly to other managers. */
   tls: TlsIdentity | undefined;
   lastKnownAddr(nodeId: NodeId): string | undefined;
@@ -46,17 +46,17 @@ export function createPeerRoutes(options: {
   /** Returns the cluster's feature level. Managers that support only a lower level are not contacted. */
   level(): number;
 }): PeerRoutes {
-  const { nodeId, consensus, standing } = options;
+  const { nodeId, consensus, membership } = options;
   const roaming = createRoaming();
   let { tls } = options;
-  let told = "";
+  let lastSent = "";
 
-  const tell = () => {
+  const syncPeers = () => {
     if (!tls) return;
-    const peers = standing
+    const peers = membership
       .status()
       .members.filter((member) => member.nodeId !== nodeId)
-      .filter((member) => standing.mayExchangeWith(member.nodeId))
+      .filter((member) => membership.mayExchangeWith(member.nodeId))
       .map((member) => ({
         nodeId: member.nodeId,
         addr: roaming.addressOf(member.nodeId, member.addr),
@@ -64,54 +64,59 @@ export function createPeerRoutes(options: {
     const level = options.level();
     const { certificatePem, caCertificatePem, clock } = tls;
     const text = JSON.stringify([certificatePem, caCertificatePem, clock, peers, level]);
-    if (text === told) return;
-    told = text;
+    if (text === lastSent) return;
+    lastSent = text;
     consensus.notify({ type: "lines", settings: { tls, peers, level } });
   };
 
   return {
-    syncPeers: tell,
+    syncPeers,
     setTls: (next) => {
       tls = next;
-      tell();
+      syncPeers();
     },
     send: (to, data) => {
-      if (!standing.mayExchangeWith(to)) return;
-      const member = standing.status().members.find((one) => one.nodeId === to);
-      const known = member?.addr ?? options.lastKnownAddr(to) ?? roaming.usualAddressOf(to);
-      const addr = known === undefined ? undefined : roaming.addressOf(to, known);
+      if (!membership.mayExchangeWith(to)) return;
+      const member = membership.status().members.find((peer) => peer.nodeId === to);
+      const configuredAddr =
+        member?.addr ?? options.lastKnownAddr(to) ?? roaming.defaultPortAddressOf(to);
+      const addr = configuredAddr === undefined ? undefined : roaming.addressOf(to, configuredAddr);
       if (addr !== undefined && options.sendRaft(to, addr, data)) return;
       consensus.notify({ type: "peer-unreachable", nodeId: to });
     },
     failed: (peer) => {
       roaming.failed(peer);
-      tell();
+      syncPeers();
     },
     seen: roaming.seen,
   };
 }
 
 function createRoaming() {
-  /** The source address from which each other manager last contacted this one. */
-  const peers = new Map<NodeId, { host: string; isTried: boolean }>();
+  /**
+   * The source address of each other manager's last inbound connection, and whether to dial that address instead of the
+   * configured one.
+   */
+  const peers = new Map<NodeId, { host: string; useSourceAddress: boolean }>();
   return {
     seen: (nodeId: NodeId, host: string) => {
       const peer = peers.get(nodeId);
       if (peer) peer.host = host;
-      else peers.set(nodeId, { host, isTried: false });
+      else peers.set(nodeId, { host, useSourceAddress: false });
     },
     failed: (nodeId: NodeId) => {
       const peer = peers.get(nodeId);
-      if (peer) peer.isTried = !peer.isTried;
+      if (peer) peer.useSourceAddress = !peer.useSourceAddress;
     },
-    usualAddressOf: (nodeId: NodeId) => {
+    defaultPortAddressOf: (nodeId: NodeId) => {
       const peer = peers.get(nodeId);
       return peer && `${peer.host}:${DEFAULT_RPC_PORT}`;
     },
-    addressOf: (nodeId: NodeId, known: string): string => {
+    addressOf: (nodeId: NodeId, configuredAddr: string): string => {
       const peer = peers.get(nodeId);
-      if (!peer?.isTried || known.startsWith(`${peer.host}:`)) return known;
-      return `${peer.host}:${known.slice(known.lastIndexOf(":") + 1)}`;
+      if (!peer?.useSourceAddress || configuredAddr.startsWith(`${peer.host}:`))
+        return configuredAddr;
+      return `${peer.host}:${configuredAddr.slice(configuredAddr.lastIndexOf(":") + 1)}`;
     },
   };
 }

@@ -41,11 +41,11 @@ export async function probeJoiner(
   requireLeader: () => void,
   timeouts = PROBE_TIMEOUTS,
 ): Promise<void> {
-  const place = await requestListener(joiner, timeouts.withinMs);
-  if (!place) return;
+  const target = await requestListener(joiner, timeouts.withinMs);
+  if (!target) return;
   requireLeader();
-  const trouble = await dialUntilToken(place, timeouts);
-  if (trouble !== undefined) throw unreachableJoinerError(place, joiner.peer.address, trouble);
+  const failure = await dialUntilToken(target, timeouts);
+  if (failure !== undefined) throw unreachableJoinerError(target, joiner.peer.address, failure);
 }
 
 /**
@@ -79,49 +79,49 @@ async function dialUntilToken(
   const { host, port } = splitAddress(addr);
   const { promise, resolve } = Promise.withResolvers<string | undefined>();
   const sockets: Socket[] = [];
-  let trouble = "no response";
+  let failure = "no response";
   const dial = () => {
     const socket = connect({ host, port });
     sockets.push(socket);
-    let heard = "";
+    let received = "";
     socket.on("data", (chunk: Buffer) => {
-      heard += chunk.toString("latin1");
-      if (heard === word) resolve(undefined);
-      if (word.startsWith(heard)) return;
-      trouble = "a different host responds at that address";
+      received += chunk.toString("latin1");
+      if (received === word) resolve(undefined);
+      if (word.startsWith(received)) return;
+      failure = "a different host responds at that address";
       socket.destroy();
     });
     socket.on("error", (error) => {
-      trouble = describe(error);
+      failure = describe(error);
     });
   };
   dial();
-  const again = setInterval(dial, timeouts.againMs);
-  const end = setTimeout(() => resolve(trouble), timeouts.withinMs);
+  const dialTimer = setInterval(dial, timeouts.againMs);
+  const timeoutTimer = setTimeout(() => resolve(failure), timeouts.withinMs);
   try {
     return await promise;
   } finally {
-    clearInterval(again);
-    clearTimeout(end);
+    clearInterval(dialTimer);
+    clearTimeout(timeoutTimer);
     for (const socket of sockets) socket.destroy();
   }
 }
 
 function unreachableJoinerError(
   { addr, dialsFrom }: ProbeTarget,
-  seen: string,
-  trouble: string,
+  observedAddr: string,
+  failure: string,
 ): ClusterError {
-  const isTranslated = dialsFrom !== undefined && dialsFrom !== seen;
-  const where = isTranslated
-    ? `it is behind NAT (its own address is ${dialsFrom}, others see ${seen}), and the managers`
+  const isBehindNat = dialsFrom !== undefined && dialsFrom !== observedAddr;
+  const where = isBehindNat
+    ? `it is behind NAT (its own address is ${dialsFrom}, others see ${observedAddr}), and the managers`
     : "the managers";
   const { port } = splitAddress(addr);
-  const hint = isTranslated
-    ? `forward ${port}/tcp to this host and join with --advertise-addr ${seen} --data-path-addr ${dialsFrom}`
+  const hint = isBehindNat
+    ? `forward ${port}/tcp to this host and join with --advertise-addr ${observedAddr} --data-path-addr ${dialsFrom}`
     : `open ${port}/tcp to this host and check that the managers can reach its --advertise-addr`;
   return new ClusterError(
     "failed-precondition",
-    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${trouble}). Join as a worker, with the token from "docker swarm join-token worker", or ${hint}`,
+    `cannot join as a manager: ${where} cannot reach this host at ${addr} (${failure}). Join as a worker, with the token from "docker swarm join-token worker", or ${hint}`,
   );
 }

@@ -43,7 +43,7 @@ const LEADER_POLL_MS = 50;
 const HANDOVER_WAIT_MS = 5_000;
 const FORWARD_TIMEOUT_MS = 5_000;
 /** Minimum number of proposal IDs that a leader remembers in order to detect duplicates. */
-const TAKEN_MIN = 20_000;
+const RECENT_PROPOSALS_MIN = 20_000;
 
 export type Leader = { nodeId: NodeId; addr: string; term: number };
 
@@ -59,7 +59,7 @@ export type Proposer = {
 type ProposerOptions = {
   nodeId: NodeId;
   consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
-  standing: MembershipStatus;
+  membership: MembershipStatus;
   applied: ApplyTracker;
   barrier: ReadBarrier;
   /** Forwards an encoded proposal to the leader, and resolves when the leader has committed it. */
@@ -72,27 +72,27 @@ type Attempt = {
   expected: ExpectedOutcome;
   deadlineMs: number;
   /** The time until which the proposal is retried if the leader rejects it for lack of disk space. */
-  refusedUntilMs: number;
-  restoredBefore: number;
+  diskFullRetryUntilMs: number;
+  initialRestoreCount: number;
   /** True if a leader may already have appended the proposal to its log. */
   isUncertain: boolean;
 };
 
 export function createProposer(options: ProposerOptions): Proposer {
-  const { standing, applied, barrier } = options;
-  const { watch } = standing;
+  const { membership, applied, barrier } = options;
+  const { watch } = membership;
   const proposeAsLeader = createDeduplicatingAppender(options);
   let isStopped = false;
 
-  const refuseHopeless = ({ isUncertain, deadlineMs }: Attempt) => {
+  const throwIfCannotSucceed = ({ isUncertain, deadlineMs }: Attempt) => {
     if (isStopped) throw stoppedError();
     const isHopeless = !isUncertain && (watch.lostMs() ?? 0) >= REFUSE_AFTER_MS;
     if (performance.now() >= deadlineMs || isHopeless) throw noQuorumError(watch, isUncertain);
-    if (!isUncertain) standing.rejectIfNotInRaft();
+    if (!isUncertain) membership.rejectIfNotInRaft();
   };
 
-  const bringToLeader = async ({ data, deadlineMs }: Attempt): Promise<void> => {
-    const { isLeader, leaderId, members, term } = standing.status();
+  const sendToLeader = async ({ data, deadlineMs }: Attempt): Promise<void> => {
+    const { isLeader, leaderId, members, term } = membership.status();
     if (isLeader || leaderId === options.nodeId) {
       await proposeAsLeader(data);
       return;
@@ -106,21 +106,21 @@ export function createProposer(options: ProposerOptions): Proposer {
     const { nodeId, addr } = leader;
     const timeoutMs = Math.min(FORWARD_TIMEOUT_MS, Math.max(1, deadlineMs - performance.now()));
     const forwarding = options.forwardProposal({ nodeId, addr, term }, data, timeoutMs);
-    await whileLeading(standing, nodeId, forwarding);
+    await whileLeading(membership, nodeId, forwarding);
   };
 
   /**
    * Waits until this manager has applied all committed entries (a read barrier). Retries until the deadline, and
    * returns false on timeout. Call this before resending a proposal, or the proposal could be applied twice.
    */
-  const settleBy = async (deadlineMs: number): Promise<boolean> => {
+  const waitForBarrier = async (deadlineMs: number): Promise<boolean> => {
     while (performance.now() < deadlineMs) {
       try {
         await barrier.round();
         return true;
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        await standing.waitForChange(LEADER_POLL_MS);
+        await membership.waitForChange(LEADER_POLL_MS);
       }
     }
     return false;
@@ -132,14 +132,14 @@ export function createProposer(options: ProposerOptions): Proposer {
    */
   const recover = async (attempt: Attempt, error: ClusterError): Promise<void> => {
     if (error.code === "not-leader" || error.code === "busy") {
-      await standing.waitForChange(LEADER_POLL_MS);
+      await membership.waitForChange(LEADER_POLL_MS);
       return;
     }
     if (error.details["reason"] === NO_SPACE) {
       // The leader is out of disk space and did not append the proposal. It is transferring leadership, so wait for the
       // next leader.
-      if (performance.now() >= attempt.refusedUntilMs) throw error;
-      await standing.waitForChange(LEADER_POLL_MS);
+      if (performance.now() >= attempt.diskFullRetryUntilMs) throw error;
+      await membership.waitForChange(LEADER_POLL_MS);
       return;
     }
     if (!["proposal-dropped", "unavailable", "deadline"].includes(error.code)) {
@@ -147,14 +147,14 @@ export function createProposer(options: ProposerOptions): Proposer {
       // the Raft log, report that the outcome is unknown instead.
       throw attempt.isUncertain ? noQuorumError(watch, true) : error;
     }
-    // The proposal may or may not be in the leader's log. Wait until it is applied here, or until a read barrier shows
-    // that it is safe to resend (see the file header).
+    // The proposal may or may not be in the leader's log. Wait until this manager either applies the proposal, or has
+    // applied all committed entries without seeing it. In the second case it is safe to resend.
     attempt.isUncertain = true;
-    const settled = settleBy(attempt.deadlineMs).then((isSettled) => {
+    const settled = waitForBarrier(attempt.deadlineMs).then((isSettled) => {
       attempt.isUncertain = !isSettled;
     });
     await Promise.race([attempt.expected.seen, settled]);
-    if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.restoredBefore) {
+    if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.initialRestoreCount) {
       throw new ClusterError(
         "deadline",
         "The change may or may not have been made: this manager reloaded the cluster state from the leader during the request. Check the result, and retry if necessary",
@@ -168,9 +168,9 @@ export function createProposer(options: ProposerOptions): Proposer {
     for (;;) {
       const outcome = expected.outcome();
       if (outcome) return outcome;
-      refuseHopeless(attempt);
+      throwIfCannotSucceed(attempt);
       try {
-        await bringToLeader(attempt);
+        await sendToLeader(attempt);
         await withTimeout(expected.seen, Math.max(1, deadlineMs - performance.now()), notApplied);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
@@ -190,8 +190,8 @@ export function createProposer(options: ProposerOptions): Proposer {
           data: encodeProposal(proposal),
           expected,
           deadlineMs: nowMs + PROPOSE_TIMEOUT_MS,
-          refusedUntilMs: nowMs + HANDOVER_WAIT_MS,
-          restoredBefore: applied.restoreCount(),
+          diskFullRetryUntilMs: nowMs + HANDOVER_WAIT_MS,
+          initialRestoreCount: applied.restoreCount(),
           isUncertain: false,
         });
       } finally {
@@ -218,31 +218,33 @@ export function createProposer(options: ProposerOptions): Proposer {
  */
 function createDeduplicatingAppender({
   consensus,
-  standing,
+  membership,
 }: ProposerOptions): Proposer["proposeAsLeader"] {
-  const taken = createRecent<{ term: number; work: Promise<RaftIndex> }>(TAKEN_MIN);
+  const recentProposals = createRecent<{ term: number; work: Promise<RaftIndex> }>(
+    RECENT_PROPOSALS_MIN,
+  );
   const append = async (data: Uint8Array, term: number): Promise<RaftIndex> => {
-    standing.rejectIfDiskLow();
+    membership.rejectIfDiskLow();
     const limits = { timeoutMs: PROPOSE_TIMEOUT_MS };
-    const answer = await consensus.request({ type: "propose", data, term }, limits);
-    assert(answer.type === "committed", "unexpected response to propose");
-    return answer.index;
+    const response = await consensus.request({ type: "propose", data, term }, limits);
+    assert(response.type === "committed", "unexpected response to propose");
+    return response.index;
   };
-  return (data, term = standing.status().term) => {
+  return (data, term = membership.status().term) => {
     const id = proposalIdOf(data);
-    const known = taken.get(id);
-    if (known?.term === term) return known.work;
+    const earlier = recentProposals.get(id);
+    if (earlier?.term === term) return earlier.work;
     const work = append(data, term);
-    // This copy of the proposal is from an older term, so Raft will reject it. Keep the entry that was recorded for the
-    // newer term.
-    if (known && known.term > term) return work;
-    taken.set(id, { term, work });
+    // This is a delayed duplicate from an older Raft term, so Raft will reject it. Do not overwrite the record of the
+    // newer attempt.
+    if (earlier && earlier.term > term) return work;
+    recentProposals.set(id, { term, work });
     work.catch((error: unknown) => {
       // Forget a proposal that was definitely not appended, so that it can be retried.
-      const isUntaken =
+      const wasNotAppended =
         error instanceof ClusterError &&
         (["not-leader", "busy"].includes(error.code) || error.details["reason"] === NO_SPACE);
-      if (isUntaken && taken.get(id)?.work === work) taken.delete(id);
+      if (wasNotAppended && recentProposals.get(id)?.work === work) recentProposals.delete(id);
     });
     return work;
   };
@@ -256,11 +258,11 @@ function proposalIdOf(data: Uint8Array): string {
 const PROPOSAL_ID_BYTES = 64;
 
 /** Awaits `work`, but rejects as soon as the leader changes, because a stalled leader may never respond. */
-async function whileLeading(standing: MembershipStatus, leaderId: NodeId, work: Promise<void>) {
+async function whileLeading(membership: MembershipStatus, leaderId: NodeId, work: Promise<void>) {
   const { promise: deposed, reject } = Promise.withResolvers<never>();
-  const end = standing.listen(() => {
-    const now = standing.status().leaderId;
-    if (now === undefined || now === leaderId) return;
+  const unsubscribe = membership.listen(() => {
+    const currentLeader = membership.status().leaderId;
+    if (currentLeader === undefined || currentLeader === leaderId) return;
     reject(
       new ClusterError(
         "unavailable",
@@ -271,7 +273,7 @@ async function whileLeading(standing: MembershipStatus, leaderId: NodeId, work: 
   try {
     await Promise.race([work, deposed]);
   } finally {
-    end();
+    unsubscribe();
   }
 }
 

@@ -46,8 +46,8 @@ export type RaftMember = {
  * Creates the controller that keeps this manager in the Raft group. The manager is passed to each call, because it is
  * recreated when the node's role changes.
  */
-export function createRaftMember(ports: RaftMemberDeps): RaftMember {
-  const { keys, log } = ports;
+export function createRaftMember(deps: RaftMemberDeps): RaftMember {
+  const { keys, log } = deps;
 
   /**
    * Returns true if a leader is known and this node is a Raft voter at its current address. The local log alone is not
@@ -55,7 +55,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
    * been interrupted.
    */
   const isInRaft = (manager: Manager): boolean => {
-    const me = ports.me();
+    const me = deps.me();
     const { members, leaderId } = manager.status();
     const self = members.find((m) => m.nodeId === me.nodeId);
     const isVoter = self !== undefined && !self.isLearner && self.addr === me.advertiseAddr;
@@ -64,7 +64,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
   };
 
   const joinRaft = async (manager: Manager, timeoutMs: number) => {
-    const me = ports.me();
+    const me = deps.me();
     if (isInRaft(manager)) return;
     const self = manager.status().members.find((m) => m.nodeId === me.nodeId);
     if (self && manager.status().isLeader) {
@@ -77,14 +77,14 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
       await manager.propose([{ type: "update", table: "node", id: me.nodeId, set }]);
       return;
     }
-    if (ports.otherManagers().length === 0) {
+    if (deps.otherManagers().length === 0) {
       // There is no other manager to ask. This one is about to elect itself, so fail now and let the caller retry.
       throw new ClusterError(
         "not-leader",
         "Cannot store this manager's address in the cluster yet: it is the only manager, and has not become the leader yet",
       );
     }
-    await ports.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, ports.otherManagers());
+    await deps.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, deps.otherManagers());
   };
 
   let wakeUp: (() => void) | undefined;
@@ -96,13 +96,13 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
     clearTimeout(timer);
   };
 
-  const keep = async (parts: Parts, isCurrent: () => boolean) => {
+  const maintainMembership = async (parts: Parts, isCurrent: () => boolean) => {
     const { manager } = parts;
     while (isCurrent()) {
       let waitMs = RAFT_CHECK_MS;
       try {
         await keys?.learn(parts, isCurrent);
-        const { nodeId } = ports.me();
+        const { nodeId } = deps.me();
         const { members } = manager.status();
         const isVoter = members.some((m) => m.nodeId === nodeId && !m.isLearner);
         await joinRaft(manager, isVoter ? SET_ADDRESS_TIMEOUT_MS : RAFT_JOIN_TIMEOUT_MS);
@@ -123,7 +123,7 @@ export function createRaftMember(ports: RaftMemberDeps): RaftMember {
       await keys?.learn(parts, isCurrent);
       await joinRaft(parts.manager, timeoutMs);
     },
-    keep,
+    keep: maintainMembership,
     wake: () => wakeUp?.(),
   };
 }

@@ -35,31 +35,34 @@ export type ReadBarrier = {
 
 export function createReadBarrier(options: {
   consensus: WorkerClient<ConsensusInput, ConsensusResponse, ConsensusOutput>;
-  standing: MembershipStatus;
+  membership: MembershipStatus;
   applied: ApplyTracker;
 }): ReadBarrier {
-  const { consensus, standing, applied } = options;
-  const { watch } = standing;
-  const round = sharedRounds(async () => {
-    const answer = await consensus.request({ type: "read-index" }, { timeoutMs: READ_TIMEOUT_MS });
-    assert(answer.type === "read-ready", "unexpected response to read-index");
-    await applied.wait(answer.index, READ_TIMEOUT_MS);
+  const { consensus, membership, applied } = options;
+  const { watch } = membership;
+  const round = coalesce(async () => {
+    const response = await consensus.request(
+      { type: "read-index" },
+      { timeoutMs: READ_TIMEOUT_MS },
+    );
+    assert(response.type === "read-ready", "unexpected response to read-index");
+    await applied.wait(response.index, READ_TIMEOUT_MS);
   });
-  const leaderless = watchLeaderless(standing);
+  const leaderless = watchLeaderless(membership);
 
   /** Retries the ReadIndex request until it succeeds or the deadline passes. */
-  const attempt = async (isOver: () => boolean): Promise<undefined> => {
+  const attempt = async (isCancelled: () => boolean): Promise<undefined> => {
     const deadlineMs = performance.now() + READ_TIMEOUT_MS;
     for (;;) {
       try {
         await round();
         return undefined;
       } catch (error) {
-        const mayPass =
+        const isTransient =
           error instanceof ClusterError &&
           ["no-quorum", "deadline", "not-leader"].includes(error.code);
-        if (!mayPass) throw error;
-        if (isOver() || performance.now() >= deadlineMs) throw watch.error();
+        if (!isTransient) throw error;
+        if (isCancelled() || performance.now() >= deadlineMs) throw watch.error();
       }
     }
   };
@@ -67,11 +70,11 @@ export function createReadBarrier(options: {
   return {
     round,
     pass: async (mayBeStale) => {
-      standing.rejectIfWithdrawn();
-      if (!mayBeStale) standing.rejectIfNotInRaft();
+      membership.rejectIfWithdrawn();
+      if (!mayBeStale) membership.rejectIfNotInRaft();
       const lost = leaderless.wait(mayBeStale ? STALE_AFTER_MS : REFUSE_AFTER_MS);
-      let isOver = false;
-      const attempted = attempt(() => isOver);
+      let isCancelled = false;
+      const attempted = attempt(() => isCancelled);
       // Avoid an unhandled rejection if the no-leader timeout fires before the read finishes.
       attempted.catch(() => undefined);
       try {
@@ -79,7 +82,7 @@ export function createReadBarrier(options: {
         if (lostMs !== undefined && !mayBeStale) throw watch.error();
         return lostMs;
       } finally {
-        isOver = true;
+        isCancelled = true;
         lost.end();
       }
     },
@@ -88,10 +91,10 @@ export function createReadBarrier(options: {
 }
 
 /**
- * Wraps `run` so that concurrent callers share one execution. Callers that arrive while it is running wait for the next
- * execution, because a read is linearizable only if its ReadIndex request starts after the call.
+ * Wraps `run` so that concurrent callers share one execution. A caller that arrives during an execution waits for the
+ * next one, because a read is linearizable only if its ReadIndex request starts after the call.
  */
-function sharedRounds(run: () => Promise<void>): () => Promise<void> {
+function coalesce(run: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined;
   let next: Promise<void> | undefined;
   const round = (): Promise<void> => {
@@ -116,7 +119,7 @@ function sharedRounds(run: () => Promise<void>): () => Promise<void> {
 function watchLeaderless({ watch, listen }: MembershipStatus) {
   const waiters = new Set<{ afterMs: number; resolve(lostMs: number): void }>();
   let timer: Timer | undefined;
-  const look = () => {
+  const checkWaiters = () => {
     clearTimeout(timer);
     const lostMs = watch.lostMs();
     if (lostMs === undefined) return;
@@ -125,20 +128,20 @@ function watchLeaderless({ watch, listen }: MembershipStatus) {
       if (lostMs >= waiter.afterMs) waiter.resolve(lostMs);
       else dueMs = Math.min(dueMs, waiter.afterMs - lostMs);
     }
-    if (Number.isFinite(dueMs)) timer = setTimeout(look, dueMs + 1);
+    if (Number.isFinite(dueMs)) timer = setTimeout(checkWaiters, dueMs + 1);
   };
-  const endListening = listen(look);
+  const unsubscribe = listen(checkWaiters);
   return {
     /** Resolves once there has been no leader for `afterMs`. The result is the actual time without a leader. */
     wait: (afterMs: number) => {
       const { promise, resolve } = Promise.withResolvers<number>();
       const waiter = { afterMs, resolve };
       waiters.add(waiter);
-      look();
+      checkWaiters();
       return { promise, end: () => void waiters.delete(waiter) };
     },
     stop: () => {
-      endListening();
+      unsubscribe();
       clearTimeout(timer);
     },
   };

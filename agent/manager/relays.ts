@@ -21,9 +21,10 @@ import type { Manager } from "./manager.ts";
  */
 export const DIRECT_MIN = 64;
 /**
- * Relaying is turned off again when the cluster shrinks to this many nodes. The gap to DIRECT_MIN prevents flapping.
+ * Followers stop relaying node sessions when the cluster shrinks to this many nodes. The value is well below
+ * DIRECT_MIN, where relaying starts, to prevent flapping.
  */
-const SMALL_AGAIN_AT = 48;
+const RELAY_OFF_NODE_COUNT = 48;
 /** Interval between checks of the cluster size. */
 const CHECK_PERIOD_MS = 5_000;
 
@@ -31,8 +32,8 @@ type OpenSession = NonNullable<RpcHandlers["session-open"]>;
 type IssueCertificate = NonNullable<RpcHandlers["issue-certificate"]>;
 
 export type Relays = Pick<Relayed, "notes" | "end"> & {
-  /** Wraps a manager's handlers so that sessions and joins are spread over the managers. */
-  handlers(own: RpcHandlers): RpcHandlers;
+  /** Wraps a manager's RPC handlers so that node sessions and joins are distributed across the managers. */
+  handlers(managerHandlers: RpcHandlers): RpcHandlers;
   /** Call when the leader may have changed. */
   leaderChanged(): void;
   /** Call when nodes may have been added or removed. They are recounted at the next check. */
@@ -94,26 +95,26 @@ export function createRelays(
     onSilent: options.creditHeartbeats,
   });
   /**
-   * Chooses a follower to relay the next node session to the leader. Picks the reachable follower with the fewest
-   * sessions. Returns undefined if the leader should accept the session directly. That is the case if the leader has
-   * fewer than DIRECT_MIN direct sessions, or if no reachable follower has fewer sessions than the leader.
+   * Returns the follower that should relay the next node session: the reachable follower with the fewest sessions.
+   * Returns undefined if the leader should accept the session itself, because it has fewer than DIRECT_MIN direct
+   * sessions or no reachable follower has fewer.
    */
-  const lighter = () => {
+  const chooseRelay = () => {
     const loads = relayed.loads();
     const ownCount = options.sessionCount() - loads.reduce((sum, { count }) => sum + count, 0);
     if (ownCount < DIRECT_MIN) return undefined;
     const { members } = status();
-    const [least] = loads
+    const [leastLoaded] = loads
       .filter(({ isSilent, count }) => !isSilent && count < ownCount)
       .sort((a, b) => a.count - b.count)
       .flatMap((load) => members.find(({ nodeId }) => nodeId === load.managerId) ?? []);
-    return least;
+    return leastLoaded;
   };
   let isLarge = false;
   let isCounted = false;
   let joinCount = 0;
-  const follow = () => {
-    if (!isCounted) isLarge = options.nodeCount() > (isLarge ? SMALL_AGAIN_AT : DIRECT_MIN);
+  const updateRelaying = () => {
+    if (!isCounted) isLarge = options.nodeCount() > (isLarge ? RELAY_OFF_NODE_COUNT : DIRECT_MIN);
     isCounted = true;
     const { isLeader, leaderId, members } = status();
     // Only followers in a large cluster relay sessions. A manager behind NAT does not, because it sees different source
@@ -125,18 +126,18 @@ export function createRelays(
     const leader = members.find(({ nodeId }) => nodeId === leaderId && nodeId !== ownId);
     if (leader) relay.follow({ nodeId: leader.nodeId, addr: leader.addr });
   };
-  const timer = setInterval(follow, CHECK_PERIOD_MS);
+  const timer = setInterval(updateRelaying, CHECK_PERIOD_MS);
   /**
    * Wraps the `session-open` handler. In a large cluster, a follower relays the session to the leader, and a busy
    * leader redirects the node to a follower.
    */
-  const spread =
+  const spreadSessions =
     (open: OpenSession): OpenSession =>
     async (params, connection) => {
-      const goesHere = !isLarge || !params.mayBeRelayed || isRelayed(connection);
-      if (goesHere) return open(params, connection);
+      const acceptsDirectly = !isLarge || !params.mayBeRelayed || isRelayed(connection);
+      if (acceptsDirectly) return open(params, connection);
       if (!status().isLeader) return relay.open(params, connection);
-      const manager = lighter();
+      const manager = chooseRelay();
       if (!manager) return open(params, connection);
       const { nodeId, addr } = manager;
       throw new ClusterError(
@@ -155,26 +156,26 @@ export function createRelays(
   const spreadJoins =
     (issue: IssueCertificate): IssueCertificate =>
     async (params, connection) => {
-      const answer = await issue(params, connection);
-      if (!isLarge) return answer;
-      const { managers } = answer;
+      const response = await issue(params, connection);
+      if (!isLarge) return response;
+      const { managers } = response;
       joinCount += 1;
       const first = joinCount % managers.length;
-      return { ...answer, managers: [...managers.slice(first), ...managers.slice(0, first)] };
+      return { ...response, managers: [...managers.slice(first), ...managers.slice(0, first)] };
     };
   return {
     notes: relayed.notes,
     end: relayed.end,
-    handlers: (own) => {
-      const { "session-open": open, "issue-certificate": issue } = own;
+    handlers: (managerHandlers) => {
+      const { "session-open": open, "issue-certificate": issue } = managerHandlers;
       return {
-        ...own,
+        ...managerHandlers,
         ...relayed.handlers,
-        ...(open ? { "session-open": spread(open) } : {}),
+        ...(open ? { "session-open": spreadSessions(open) } : {}),
         ...(issue ? { "issue-certificate": spreadJoins(issue) } : {}),
       };
     },
-    leaderChanged: follow,
+    leaderChanged: updateRelaying,
     nodesChanged: () => {
       isCounted = false;
     },

@@ -22,11 +22,13 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
   let isRunning = false;
   let isStopped = false;
 
-  const step = async (): Promise<void> => {
+  const reconcile = async (): Promise<void> => {
     const status = await manager.freshStatus();
     if (!status.isLeader) return;
-    const silent = status.members.filter((m) => m.isReachable === false).map((m) => m.nodeId);
-    manager.state.notify({ type: "silent-members", nodeIds: silent });
+    const unreachableIds = status.members
+      .filter((m) => m.isReachable === false)
+      .map((m) => m.nodeId);
+    manager.state.notify({ type: "silent-members", nodeIds: unreachableIds });
     const nodes = manager.readLocal((view) => view.nodes());
     const voters = status.members.filter((m) => !m.isLearner);
     for (const node of nodes) {
@@ -58,11 +60,11 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
         return;
       }
     }
-    const known = new Set(nodes.map((n) => n.id));
+    const nodeIds = new Set(nodes.map((n) => n.id));
     for (const member of status.members) {
       // Remove Raft members whose node object was deleted. Skip this manager itself, because right after `swarm init`
       // its node object may not exist yet.
-      if (known.has(member.nodeId) || member.nodeId === options.nodeId || nodes.length === 0)
+      if (nodeIds.has(member.nodeId) || member.nodeId === options.nodeId || nodes.length === 0)
         continue;
       await removeMember(member.nodeId);
       return;
@@ -70,9 +72,11 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
 
     async function removeMember(nodeId: NodeId): Promise<boolean> {
       const isVoter = voters.some((m) => m.nodeId === nodeId);
-      const rest = voters.filter((m) => m.nodeId !== nodeId);
-      const reachable = rest.filter((m) => m.nodeId === options.nodeId || m.isReachable).length;
-      if (isVoter && reachable < majority(rest.length)) {
+      const remaining = voters.filter((m) => m.nodeId !== nodeId);
+      const reachable = remaining.filter(
+        (m) => m.nodeId === options.nodeId || m.isReachable,
+      ).length;
+      if (isVoter && reachable < majority(remaining.length)) {
         log.warn(
           { member: nodeId, reachable, voters: voters.length },
           "Cannot remove a demoted or deleted manager from Raft: the remaining managers would have no quorum",
@@ -92,7 +96,7 @@ export function startRoleManager(options: { manager: Manager; nodeId: NodeId; lo
   const run = () => {
     if (isRunning || isStopped) return;
     isRunning = true;
-    step()
+    reconcile()
       .catch((error: unknown) => {
         // Expected if the leader changed, another membership change is in progress or a node was updated concurrently.
         // The next periodic run retries.

@@ -29,10 +29,10 @@ type NodeSession = {
   generation: number;
   /**
    * The list of managers that was last sent to the node, as JSON. Heartbeat responses omit the list while it is
-   * unchanged. Set only if the node asked for such low-traffic heartbeats (`mayBeQuiet`).
+   * unchanged, to save traffic. Undefined for a node that did not opt in to this when it opened its session.
    */
-  toldManagers?: string;
-  /** True if an assignment was not sent to the node because it could not be decrypted. */
+  sentManagers?: string;
+  /** True if one of the node's assignments, such as a secret, was withheld because it could not be decrypted. */
   isPartial?: boolean;
 };
 
@@ -71,18 +71,18 @@ export function createNodeSessions(options: {
   const { manager, callers, namedManagers, vault, log } = options;
   /** Open sessions by ID. Bounded by the server's connection limit. */
   const sessions = new Map<string, NodeSession>();
-  const forgetOf = (nodeId: NodeId) => {
-    for (const [id, held] of sessions) if (held.nodeId === nodeId) sessions.delete(id);
+  const removeSessionsOf = (nodeId: NodeId) => {
+    for (const [id, session] of sessions) if (session.nodeId === nodeId) sessions.delete(id);
   };
   /**
    * Returns the calling node's session.
    * @throws {ClusterError} with code `not-found` if the session has ended or belongs to another node.
    */
-  const mustHold = (sessionId: string, connection: RpcConnection): NodeSession => {
+  const requireSession = (sessionId: string, connection: RpcConnection): NodeSession => {
     callers.requireLeader();
     const nodeId = callers.idOf(connection);
-    const held = sessions.get(sessionId);
-    if (held?.nodeId === nodeId) return held;
+    const session = sessions.get(sessionId);
+    if (session?.nodeId === nodeId) return session;
     throw new ClusterError(
       "not-found",
       `The leader has no session ${sessionId} for the calling node, which must open a new session`,
@@ -90,32 +90,32 @@ export function createNodeSessions(options: {
   };
   const sendAssignments = (output: Extract<StateOutput, { type: "assignments" }>) => {
     const { sessionId } = output;
-    const held = sessions.get(sessionId);
-    if (!held) return;
-    held.generation += 1;
-    if (held.toldManagers !== undefined) {
+    const session = sessions.get(sessionId);
+    if (!session) return;
+    session.generation += 1;
+    if (session.sentManagers !== undefined) {
       for (const { kind, body } of output.message.put) {
         if (kind === "settings")
-          held.connection.setTick(sessionKeepaliveMs(body.heartbeatPeriodMs));
+          session.connection.setTick(sessionKeepaliveMs(body.heartbeatPeriodMs));
       }
     }
     const message = vault
       ? openAssignments(vault, output.message, (error) => {
           log.error(
-            { node: held.nodeId, err: error.message },
+            { node: session.nodeId, err: error.message },
             "Failed to decrypt a secret, registry credential or network key; the node that needs it did not receive it",
           );
-          held.isPartial = true;
+          session.isPartial = true;
         })
       : output.message;
     // If the message could not be sent, close the connection so that the node resynchronizes. Otherwise it would notice
     // the loss only at the next update.
-    if (!held.connection.note("assignments", { sessionId, message })) held.connection.close();
+    if (!session.connection.note("assignments", { sessionId, message })) session.connection.close();
   };
   const endSession = ({ sessionId, reason }: Extract<StateOutput, { type: "session-end" }>) => {
-    const held = sessions.get(sessionId);
+    const session = sessions.get(sessionId);
     sessions.delete(sessionId);
-    held?.connection.note("session-end", { sessionId, reason });
+    session?.connection.note("session-end", { sessionId, reason });
   };
 
   return {
@@ -128,7 +128,7 @@ export function createNodeSessions(options: {
         const { id: nodeId } = await callers.node(connection);
         const { peer, level, peerAheadMs } = connection;
         const sessionId = Buffer.from(options.random.bytes(16)).toString("hex");
-        forgetOf(nodeId);
+        removeSessionsOf(nodeId);
         // Register the session before opening it in the state thread, because that thread sends the node's assignments
         // immediately after its response.
         sessions.set(sessionId, { nodeId, connection, generation: 0 });
@@ -136,7 +136,7 @@ export function createNodeSessions(options: {
           if (!sessions.delete(sessionId)) return;
           manager.state.notify({ type: "session-close", sessionId });
         });
-        const answer = await manager.state.request({
+        const response = await manager.state.request({
           type: "session-open",
           nodeId,
           sessionId,
@@ -149,12 +149,12 @@ export function createNodeSessions(options: {
           ...(peerAheadMs === undefined ? {} : { clockAheadMs: peerAheadMs }),
           nowMs: Date.now(),
         });
-        assert(answer.type === "session", "unexpected response to session-open");
-        const { heartbeatPeriodMs } = answer;
+        assert(response.type === "session", "unexpected response to session-open");
+        const { heartbeatPeriodMs } = response;
         const managers = namedManagers();
         const opened = sessions.get(sessionId);
         if (opened && mayBeQuiet) {
-          opened.toldManagers = JSON.stringify(managers);
+          opened.sentManagers = JSON.stringify(managers);
           connection.setTick(sessionKeepaliveMs(heartbeatPeriodMs));
         }
         return {
@@ -166,29 +166,29 @@ export function createNodeSessions(options: {
         };
       },
       heartbeat: async ({ sessionId }, connection) => {
-        const held = mustHold(sessionId, connection);
-        const { nodeId, generation } = held;
+        const session = requireSession(sessionId, connection);
+        const { nodeId, generation } = session;
         manager.state.notify({ type: "heartbeat", nodeId, sessionId, nowMs: Date.now() });
         const managers = namedManagers();
-        if (held.toldManagers === undefined) return { ...managers, generation };
+        if (session.sentManagers === undefined) return { ...managers, generation };
         const text = JSON.stringify(managers);
-        if (text === held.toldManagers) return { managers: [], generation };
-        held.toldManagers = text;
+        if (text === session.sentManagers) return { managers: [], generation };
+        session.sentManagers = text;
         return { ...managers, generation };
       },
       "report-status": async ({ sessionId, statuses, hasToldAll = true }, connection) => {
-        const { nodeId } = mustHold(sessionId, connection);
+        const { nodeId } = requireSession(sessionId, connection);
         await manager.state.request(
           { type: "report-status", nodeId, sessionId, statuses, hasToldAll },
           { timeoutMs: REPORT_TIMEOUT_MS },
         );
         return {};
       },
-      farewell: async ({ farewell: word, isUpgrade }, connection) => {
+      farewell: async ({ farewell: sentReason, isUpgrade }, connection) => {
         callers.requireLeader();
-        const farewell = isUpgrade && word === "restarts" ? "upgrades" : word;
+        const farewell = isUpgrade && sentReason === "restarts" ? "upgrades" : sentReason;
         const { id: nodeId } = await callers.node(connection);
-        forgetOf(nodeId);
+        removeSessionsOf(nodeId);
         await manager.state.request({ type: "farewell", nodeId, farewell });
         log.info({ node: nodeId, farewell }, "A node reported that its agent is stopping");
         return {};
@@ -204,18 +204,18 @@ export function createNodeSessions(options: {
       else if (output.type === "session-end") endSession(output);
     },
     keysLearned: () => {
-      for (const held of sessions.values()) if (held.isPartial) held.connection.close();
+      for (const session of sessions.values()) if (session.isPartial) session.connection.close();
     },
     count: () => sessions.size,
     creditHeartbeats: (connections) => {
-      const spared = new Set(connections);
+      const credited = new Set(connections);
       for (const [sessionId, { nodeId, connection }] of sessions) {
-        if (!spared.has(connection)) continue;
+        if (!credited.has(connection)) continue;
         manager.state.notify({ type: "heartbeat", nodeId, sessionId, nowMs: Date.now() });
       }
     },
     sessionOf: (nodeId) =>
-      [...sessions.values()].find((held) => held.nodeId === nodeId)?.connection,
+      [...sessions.values()].find((session) => session.nodeId === nodeId)?.connection,
   };
 }
 
@@ -225,9 +225,9 @@ export function createNodeSessions(options: {
  */
 function withNatInfo(
   { behind: _claimed, isLetThrough: _claimedToo, ...description }: NodeDescription,
-  by: { seen: string; dialsFrom: string | undefined; advertiseAddr: string },
+  addresses: { seen: string; dialsFrom: string | undefined; advertiseAddr: string },
 ): NodeDescription {
-  const { seen, dialsFrom, advertiseAddr } = by;
+  const { seen, dialsFrom, advertiseAddr } = addresses;
   if (dialsFrom === undefined || !isIpv4(seen)) return description;
   if (dialsFrom === seen) return { ...description, behind: "" };
   const isLetThrough = advertiseAddr.startsWith(`${seen}:`);
@@ -241,7 +241,7 @@ function sendShared(
   const all = sessionIds.flatMap((id) => sessions.get(id) ?? []);
   const connections = all.map(({ connection }) => connection);
   for (const step of steps) {
-    for (const held of all) held.generation += 1;
+    for (const session of all) session.generation += 1;
     // Send one object to all connections, so that it is encoded only once.
     for (const failed of noteToAll(connections, "shared", { step })) failed.close();
   }

@@ -30,14 +30,14 @@ export type SpecVersionsSink = SpecVersions & {
 };
 
 export function createSpecVersions(): SpecVersionsSink {
-  const known = new Map<string, { spec: string; sinceVersion: number }>();
-  const take = ({ id, version, spec }: NodeObject | Cluster) => {
+  const specs = new Map<string, { spec: string; sinceVersion: number }>();
+  const record = ({ id, version, spec }: NodeObject | Cluster) => {
     const text = JSON.stringify(spec);
-    if (known.get(id)?.spec !== text) known.set(id, { spec: text, sinceVersion: version });
+    if (specs.get(id)?.spec !== text) specs.set(id, { spec: text, sinceVersion: version });
   };
   return {
     seen: (object, version) => {
-      const { sinceVersion = object.version, spec } = known.get(object.id) ?? {};
+      const { sinceVersion = object.version, spec } = specs.get(object.id) ?? {};
       const isSame = version >= sinceVersion && spec === JSON.stringify(object.spec);
       if (version === object.version || (isSame && version < object.version)) return object.version;
       throw new ClusterError("version-conflict", "update out of sequence", {
@@ -45,18 +45,18 @@ export function createSpecVersions(): SpecVersionsSink {
       });
     },
     seed: (view) => {
-      known.clear();
-      for (const node of view.nodes()) take(node);
+      specs.clear();
+      for (const node of view.nodes()) record(node);
       const cluster = view.cluster();
-      if (cluster) take(cluster);
+      if (cluster) record(cluster);
     },
     take: (changes) => {
       for (const change of changes) {
         if (change.table !== "node" && change.table !== "cluster") continue;
-        if (change.kind === "remove") known.delete(change.id);
-        else take(change.object);
+        if (change.kind === "remove") specs.delete(change.id);
+        else record(change.object);
       }
     },
-    clear: () => known.clear(),
+    clear: () => specs.clear(),
   };
 }

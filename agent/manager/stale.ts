@@ -1,8 +1,9 @@
 /**
- * Tracks stale reads for the current HTTP request. While there is no leader, a GET or HEAD request may be served from
- * this manager's possibly outdated local state. A flag records whether that happened. The flag is kept in async-local
- * storage, so handlers need not pass it along. The API opens the storage scope and sets the response header. The node's
- * `read` function consults the flag.
+ * Tracks whether the current HTTP request was served from stale state. While there is no leader, a GET or HEAD request
+ * may be served from this manager's local state, which may be outdated.
+ *
+ * The flag is kept in async-local storage, so handlers need not pass it along. The API router creates the flag, the
+ * node's `read` function sets it, and the router turns it into a response header.
  */
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { RaftIndex } from "../../core/ids.ts";

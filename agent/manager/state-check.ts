@@ -22,7 +22,10 @@ import type { Manager } from "./manager.ts";
  */
 const PERIOD_MS = 10 * 60_000;
 const FIRST_AFTER_MS = 60_000;
-/** How long a request for this manager's state hash waits for the manager to reach the requested Raft index. */
+/**
+ * When the leader asks for this manager's state hash at a Raft index, the manager waits up to this long to reach that
+ * index.
+ */
 const DIGEST_WAIT_MS = 10_000;
 /** Number of recent state hashes that are kept, in case the leader asks for one late. */
 const DIGESTS_MAX = 4;
@@ -62,8 +65,8 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
   const digestAt = async (index: RaftIndex): Promise<string> => {
     const deadlineMs = performance.now() + DIGEST_WAIT_MS;
     for (;;) {
-      const known = digests.get(index);
-      if (known !== undefined) return known;
+      const digest = digests.get(index);
+      if (digest !== undefined) return digest;
       const leftMs = deadlineMs - performance.now();
       if (leftMs <= 0) {
         const text = `Timed out waiting for this manager to compute the hash of its cluster state at Raft index ${index}`;
@@ -88,10 +91,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
       actions: [],
       isCheck: true,
     });
-    const own = await digestAt(index);
+    const ownDigest = await digestAt(index);
     checkedIndex = index;
     const others = status.members.filter((m) => !m.isLearner && m.nodeId !== nodeId);
-    const answers = await Promise.all(
+    const responses = await Promise.all(
       others.map(async (peer) => {
         try {
           return { peer, ...(await options.ask(peer, "state-digest", { index })) };
@@ -102,27 +105,32 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
         }
       }),
     );
-    const theirs = answers.filter((answer) => answer !== undefined);
-    const right = prevailing(own, [own, ...theirs.map(({ digest }) => digest)]);
-    const wrong = theirs.filter(({ digest }) => digest !== right);
-    for (const { peer } of wrong) {
+    const peerDigests = responses.filter((response) => response !== undefined);
+    const correctDigest = majorityDigest(ownDigest, [
+      ownDigest,
+      ...peerDigests.map(({ digest }) => digest),
+    ]);
+    const diverged = peerDigests.filter(({ digest }) => digest !== correctDigest);
+    for (const { peer } of diverged) {
       log.error(
         { manager: peer.nodeId, index },
         "A manager's copy of the cluster state has diverged from the other managers; asking it to rebuild its state",
       );
-      await options.ask(peer, "state-differs", { index, digest: right }).catch(ignoreClusterError);
+      await options
+        .ask(peer, "state-differs", { index, digest: correctDigest })
+        .catch(ignoreClusterError);
     }
-    const differing = wrong.map(({ peer }) => peer.nodeId);
-    if (own !== right) {
+    const differing = diverged.map(({ peer }) => peer.nodeId);
+    if (ownDigest !== correctDigest) {
       differing.push(nodeId);
       await manager.transferLeadership().catch(ignoreClusterError);
       options.onDiffers(index);
     }
-    return { index, compared: [nodeId, ...theirs.map(({ peer }) => peer.nodeId)], differing };
+    return { index, compared: [nodeId, ...peerDigests.map(({ peer }) => peer.nodeId)], differing };
   };
 
   let isComparing = false;
-  const look = () => {
+  const compareIfChanged = () => {
     const { isLeader, members } = manager.status();
     if (!isLeader || isComparing || members.length < 2) return;
     if (manager.readLocal((view) => view.index) === checkedIndex) return;
@@ -133,10 +141,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
         isComparing = false;
       });
   };
-  const first = setTimeout(look, FIRST_AFTER_MS);
-  const timer = setInterval(look, PERIOD_MS);
+  const first = setTimeout(compareIfChanged, FIRST_AFTER_MS);
+  const timer = setInterval(compareIfChanged, PERIOD_MS);
 
-  const mustBeLeader = (connection: RpcConnection) => {
+  const requireLeaderCaller = (connection: RpcConnection) => {
     if (connection.peer.nodeId === manager.status().leaderId) return;
     throw new ClusterError(
       "forbidden",
@@ -147,9 +155,9 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
     handlers: {
       "state-digest": async ({ index }) => ({ digest: await digestAt(index) }),
       "state-differs": async ({ index, digest }, connection) => {
-        mustBeLeader(connection);
-        const own = digests.get(index);
-        if (own !== undefined && own !== digest) options.onDiffers(index);
+        requireLeaderCaller(connection);
+        const ownDigest = digests.get(index);
+        if (ownDigest !== undefined && ownDigest !== digest) options.onDiffers(index);
         return {};
       },
     },
@@ -170,10 +178,10 @@ export function startStateCheck(options: StateCheckOptions): StateCheck {
   };
 }
 
-/** Returns the majority's digest, or the leader's if there is no majority. */
-function prevailing(leaders: string, all: readonly string[]): string {
-  const most = all.find((digest) => all.filter((it) => it === digest).length > all.length / 2);
-  return most ?? leaders;
+/** Returns the state hash that a majority of the managers reported, or the leader's hash if there is no majority. */
+function majorityDigest(leaderDigest: string, all: readonly string[]): string {
+  const winner = all.find((digest) => all.filter((it) => it === digest).length > all.length / 2);
+  return winner ?? leaderDigest;
 }
 
 /**

@@ -20,8 +20,8 @@ import type { Logger } from "../host/logger.ts";
 import type { Vault } from "./vault.ts";
 
 const REQUESTS_MAX = 16;
-const PAUSE_MS_MIN = 500;
-const PAUSE_MS_MAX = 8_000;
+const BACKOFF_MS_MIN = 500;
+const BACKOFF_MS_MAX = 8_000;
 
 export type CertificateParams = { csrPem: string; nodeId: NodeId; role: NodeRole };
 
@@ -29,9 +29,9 @@ export type CertificateParams = { csrPem: string; nodeId: NodeId; role: NodeRole
  * Issues a node certificate.
  * @throws {ClusterError} if `issueCertificate`, `signExternally` or `Vault.open` fails.
  */
-export type SignCertificate = (cluster: Cluster, wish: CertificateParams) => Promise<string>;
+export type SignCertificate = (cluster: Cluster, params: CertificateParams) => Promise<string>;
 
-export function createCertificateSigner(ports: {
+export function createCertificateSigner(deps: {
   /** Decrypts the CA key. Absent in the test simulator, which encrypts nothing. */
   vault?: Pick<Vault, "open">;
   /** Returns the client certificate for an external CA. */
@@ -41,45 +41,49 @@ export function createCertificateSigner(ports: {
   /** Requests a certificate from an external CA. @default signExternally */
   ask?: (options: ExternalCaOptions) => Promise<string>;
 }): SignCertificate {
-  const { log, nowMs, ask = signExternally } = ports;
-  let failed: { key: string; count: number; untilMs: number; error: ClusterError } | undefined;
-  let underWay = 0;
+  const { log, nowMs, ask = signExternally } = deps;
+  let lastFailure: { key: string; count: number; untilMs: number; error: ClusterError } | undefined;
+  let inFlight = 0;
   const waiting: (() => void)[] = [];
 
-  const inTurn = async <T>(run: () => Promise<T>): Promise<T> => {
+  const withConcurrencyLimit = async <T>(run: () => Promise<T>): Promise<T> => {
     // `waiting` needs no size limit, because the RPC server limits the number of concurrent requests.
-    if (underWay >= REQUESTS_MAX) await new Promise<void>((resolve) => waiting.push(resolve));
-    else underWay++;
+    if (inFlight >= REQUESTS_MAX) await new Promise<void>((resolve) => waiting.push(resolve));
+    else inFlight++;
     try {
       return await run();
     } finally {
       const next = waiting.shift();
       if (next) next();
-      else underWay--;
+      else inFlight--;
     }
   };
 
-  const signByAsking = async (cluster: Cluster, urls: string[], wish: CertificateParams) => {
+  const signWithExternalCa = async (
+    cluster: Cluster,
+    urls: string[],
+    params: CertificateParams,
+  ) => {
     const rootPem = signingCa(cluster).certificatePem;
-    const tls = ports.tls?.();
+    const tls = deps.tls?.();
     const key = JSON.stringify([rootPem, urls, tls?.certificatePem]);
-    const refuseIfPaused = () => {
-      if (failed?.key === key && nowMs() < failed.untilMs) throw failed.error;
+    const throwIfBackingOff = () => {
+      if (lastFailure?.key === key && nowMs() < lastFailure.untilMs) throw lastFailure.error;
     };
-    refuseIfPaused();
-    return inTurn(async () => {
-      refuseIfPaused();
+    throwIfBackingOff();
+    return withConcurrencyLimit(async () => {
+      throwIfBackingOff();
       try {
-        const request = { ...wish, clusterId: cluster.id };
+        const request = { ...params, clusterId: cluster.id };
         const options = { urls, rootPem, request, nowMs: nowMs(), ...(tls ? { tls } : {}) };
         const certificatePem = await ask(options);
-        failed = undefined;
+        lastFailure = undefined;
         return certificatePem;
       } catch (error) {
         if (!(error instanceof ClusterError) || error.code !== "unavailable") throw error;
-        const count = failed?.key === key ? failed.count + 1 : 1;
-        const pauseMs = backOffMs(count - 1, PAUSE_MS_MIN, PAUSE_MS_MAX);
-        failed = { key, count, untilMs: nowMs() + pauseMs, error };
+        const count = lastFailure?.key === key ? lastFailure.count + 1 : 1;
+        const pauseMs = backOffMs(count - 1, BACKOFF_MS_MIN, BACKOFF_MS_MAX);
+        lastFailure = { key, count, untilMs: nowMs() + pauseMs, error };
         log?.warn(
           { err: error.message, pauseMs },
           "Failed to get a certificate from the external CA",
@@ -89,10 +93,10 @@ export function createCertificateSigner(ports: {
     });
   };
 
-  return async (cluster, wish) => {
+  return async (cluster, params) => {
     const urls = signingUrls(cluster);
-    if (urls.length > 0) return signByAsking(cluster, urls, wish);
-    const ca = openSigningCa(ports.vault, cluster);
+    if (urls.length > 0) return signWithExternalCa(cluster, urls, params);
+    const ca = openSigningCa(deps.vault, cluster);
     if (ca.keyPem === "") {
       throw new ClusterError(
         "failed-precondition",
@@ -101,7 +105,7 @@ export function createCertificateSigner(ports: {
     }
     return issueCertificate({
       ca,
-      ...wish,
+      ...params,
       clusterId: cluster.id,
       lifetimeMs: cluster.spec.CAConfig.NodeCertExpiry / 1e6,
       nowMs: nowMs(),

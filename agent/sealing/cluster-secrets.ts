@@ -57,8 +57,8 @@ export function sealUnlockKey(vault: Sealer, key: string): string {
 }
 
 /**
- * Returns the root CA that currently signs certificates, with its key decrypted. @throws {ClusterError} see
- * `Vault.open`.
+ * Returns the root CA that currently signs certificates, with its key decrypted.
+ * @throws {ClusterError} if `Vault.open` fails.
  */
 export function openSigningCa(vault: Opener | undefined, cluster: Cluster): Root {
   const { certificatePem, keyPem } = signingCa(cluster);
@@ -95,21 +95,23 @@ export function unlockKeyOf(vault: Opener, cluster: Cluster): Uint8Array | undef
   return text === undefined ? undefined : parseUnlockKey(text);
 }
 
-type Sealed = Pick<Cluster, "rootCa" | "joinTokens" | "caRotation" | "unlockKey">;
+type SecretFields = Pick<Cluster, "rootCa" | "joinTokens" | "caRotation" | "unlockKey">;
 
-function secretsOf({ rootCa, joinTokens, caRotation, unlockKey = "" }: Sealed): string[] {
-  const ofRotation = caRotation ? [caRotation.keyPem, ...Object.values(caRotation.joinTokens)] : [];
-  return [rootCa.keyPem, ...Object.values(joinTokens), ...ofRotation, unlockKey];
+function secretsOf({ rootCa, joinTokens, caRotation, unlockKey = "" }: SecretFields): string[] {
+  const rotationSecrets = caRotation
+    ? [caRotation.keyPem, ...Object.values(caRotation.joinTokens)]
+    : [];
+  return [rootCa.keyPem, ...Object.values(joinTokens), ...rotationSecrets, unlockKey];
 }
 
 /** Encrypts the cluster's plaintext secret fields. Returns undefined if there are none. */
-export function sealedParts(vault: Sealer, parts: Sealed): Sealed | undefined {
-  const { caRotation, unlockKey } = parts;
-  const isAsIs = (text: string) => text === "" || text.startsWith(PREFIX);
-  if (secretsOf(parts).every(isAsIs)) return undefined;
+export function sealedParts(vault: Sealer, fields: SecretFields): SecretFields | undefined {
+  const { caRotation, unlockKey } = fields;
+  const isUpToDate = (text: string) => text === "" || text.startsWith(PREFIX);
+  if (secretsOf(fields).every(isUpToDate)) return undefined;
   return {
-    rootCa: sealRoot(vault, parts.rootCa),
-    joinTokens: sealTokens(vault, parts.joinTokens),
+    rootCa: sealRoot(vault, fields.rootCa),
+    joinTokens: sealTokens(vault, fields.joinTokens),
     ...(caRotation ? { caRotation: sealRotation(vault, caRotation) } : {}),
     ...(unlockKey === undefined ? {} : { unlockKey: sealUnlockKey(vault, unlockKey) }),
   };
@@ -119,17 +121,17 @@ export function sealedParts(vault: Sealer, parts: Sealed): Sealed | undefined {
  * Re-encrypts the cluster's secret fields with the current key. Returns undefined if they already use it.
  * @throws {ClusterError} if a field cannot be decrypted (see `Vault.open`).
  */
-export function resealedParts(vault: Vault, parts: Sealed): Sealed | undefined {
-  const isAsIs = (text: string) => text === "" || vault.isCurrent(text.slice(PREFIX.length));
-  if (secretsOf(parts).every(isAsIs)) return undefined;
+export function resealedParts(vault: Vault, fields: SecretFields): SecretFields | undefined {
+  const isUpToDate = (text: string) => text === "" || vault.isCurrent(text.slice(PREFIX.length));
+  if (secretsOf(fields).every(isUpToDate)) return undefined;
   const openRoot = <T extends Root>(root: T): T => ({
     ...root,
     keyPem: open(vault, SEAL_CONTEXTS.caKey, root.keyPem),
   });
-  const { caRotation, unlockKey } = parts;
+  const { caRotation, unlockKey } = fields;
   return sealedParts(vault, {
-    rootCa: openRoot(parts.rootCa),
-    joinTokens: openTokens(vault, parts),
+    rootCa: openRoot(fields.rootCa),
+    joinTokens: openTokens(vault, fields),
     ...(caRotation
       ? { caRotation: { ...openRoot(caRotation), joinTokens: openTokens(vault, caRotation) } }
       : {}),

@@ -1,13 +1,12 @@
 /**
- * Online rotation of the data key, which encrypts the secrets in the cluster state. A rotation is started by `shoal
- * vault rotate`. It is also started when autolock is enabled or the unlock key is rotated, because the old data key may
- * have been exposed.
+ * Online rotation of the data key, which encrypts the secrets in the cluster state. `shoal vault rotate` starts a
+ * rotation. Enabling autolock or rotating the unlock key also starts one, because the old data key may have been
+ * exposed.
  *
  * 1. A manager creates a key, stores it (`isNext` in vault.ts) and records its ID in the cluster object (`nextId`).
  * 2. Every manager fetches the key, stores it, and records that on its node object.
- * 3. Once a majority of the managers, including all that are not down, have the key, the leader activates it
- *    (`sealingId`).
- * 4. The leader re-encrypts existing objects in bounded batches, each conditional on the object's version.
+ * 3. The leader activates the key (`sealingId`) once a majority of the managers and all live managers have it.
+ * 4. The leader re-encrypts existing objects in bounded batches. Each update checks the object's version.
  *
  * Every step is derived from the stored state, so any leader can continue. Old keys are kept, because the log, lagging
  * followers and backups may still need them. A manager that was offline creates no secrets until it has fetched the new
@@ -50,10 +49,12 @@ export function planActivation(view: ClusterView): StoreAction[] {
   const nextId = cluster?.dataKeys?.nextId;
   if (!cluster || nextId === undefined) return [];
   const managers = view.nodes().filter((node) => node.managerAddr !== undefined);
-  const isHolder = (node: (typeof managers)[number]) => node.dataKeyId === nextId;
-  const holders = managers.filter(isHolder).length;
-  const areAllThere = managers.every((node) => isHolder(node) || node.status.state === "down");
-  if (!areAllThere || holders <= managers.length / 2) return [];
+  const hasNextKey = (node: (typeof managers)[number]) => node.dataKeyId === nextId;
+  const ackCount = managers.filter(hasNextKey).length;
+  const haveAllLiveManagersAcked = managers.every(
+    (node) => hasNextKey(node) || node.status.state === "down",
+  );
+  if (!haveAllLiveManagersAcked || ackCount <= managers.length / 2) return [];
   const dataKeys: DataKeys = { sealingId: nextId };
   const { id, version } = cluster;
   return [{ type: "update", table: "cluster", id, ifVersion: version, set: { dataKeys } }];
@@ -70,7 +71,7 @@ export function planReseal(
   limit = BATCH_MAX,
 ): StoreAction[] {
   const actions: StoreAction[] = [];
-  for (const plan of candidates(view, vault)) {
+  for (const plan of resealCandidates(view, vault)) {
     if (actions.length >= limit) break;
     try {
       const action = plan();
@@ -87,7 +88,7 @@ export function planReseal(
  * Yields one function for each object that may contain encrypted data. The function returns the action that re-encrypts
  * the object, or undefined if none is needed.
  */
-function* candidates(
+function* resealCandidates(
   view: ClusterView,
   vault: Vault,
 ): Generator<() => StoreAction | undefined, void> {
@@ -95,10 +96,10 @@ function* candidates(
   if (cluster) {
     const { id, version } = cluster;
     yield () => {
-      const parts = resealedParts(vault, cluster);
+      const fields = resealedParts(vault, cluster);
       const meshKeys = resealMeshKeys(vault, cluster.meshKeys ?? []);
-      if (!parts && !meshKeys) return undefined;
-      const set = { ...parts, ...(meshKeys ? { meshKeys } : {}) };
+      if (!fields && !meshKeys) return undefined;
+      const set = { ...fields, ...(meshKeys ? { meshKeys } : {}) };
       return { type: "update", table: "cluster", id, ifVersion: version, set };
     };
   }

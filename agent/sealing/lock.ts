@@ -7,14 +7,15 @@
  * 1. Disabling autolock or rotating the unlock key changes only lock.json, so exactly one unlock key is valid at any
  *    time.
  * 2. Enabling autolock creates a new lock key, because the old one was stored in plaintext. lock.json first gets both
- *    keys, then the files are re-encrypted, then the old key is dropped. After a crash, `settle` continues from there.
+ *    keys, then the files are re-encrypted, then the old key is dropped. A crash is safe: the remaining steps run
+ *    later.
  * 3. `startLockController` applies changes of the cluster's autolock setting. It confirms each change with a
  *    linearizable read, because the local state may be replaying an old snapshot.
  * 4. Workers have no lock.json and store their files in plaintext. A lock.json on a worker means that a demotion was
  *    interrupted.
  *
- * raft.db and state.db are encrypted with the storage key (storage-key.ts), and the secrets in them also with the data
- * keys (vault.ts).
+ * raft.db and state.db are encrypted with the storage key (storage-key.ts). The secrets in them are also encrypted with
+ * the data keys (vault.ts).
  */
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import { mkdirSync, rmSync } from "node:fs";
@@ -56,9 +57,9 @@ const lockSchema = z.union([
 ]);
 
 export type NodeLock = {
-  /** Whether the unlock key is required before anything can be decrypted. */
+  /** Returns true if nothing can be decrypted until `docker swarm unlock` supplies the unlock key. */
   isLocked(): boolean;
-  /** Encrypts and decrypts the private files. On a worker, which has no lock, they stay in plaintext. */
+  /** Encrypts and decrypts the node's private key files. On a worker, these files stay in plaintext. */
   files: FileSealer;
   /**
    * Creates the key that encrypts the private files and stores it unencrypted in lock.json, unless such a key already
@@ -83,19 +84,18 @@ export type NodeLock = {
    * must rewrite all private files using `NodeLock.files`.
    */
   follow(unlockKey: Uint8Array | undefined, reseal: () => void): void;
-  /**
-   * Returns true if lock.json already uses this unlock key and holds no old key, so that `follow` has nothing left to
-   * do.
-   */
+  /** Returns true if lock.json is up to date: it is encrypted with this unlock key and holds no old key. */
   isAt(unlockKey: Uint8Array | undefined): boolean;
-  /** Removes the lock at demotion: rewrites the files in plaintext, then deletes lock.json. */
+  /**
+   * Turns encryption off when the manager is demoted: rewrites the private files in plaintext, then deletes lock.json.
+   */
   drop(reseal: () => void): void;
   /** Deletes lock.json when the node leaves the cluster. */
   forget(): void;
 };
 
-type Open = { type: "open"; keys: Uint8Array[]; unlockKey: Uint8Array | undefined };
-type State = { type: "none" } | { type: "locked"; sealed: string } | Open;
+type Unlocked = { type: "open"; keys: Uint8Array[]; unlockKey: Uint8Array | undefined };
+type State = { type: "none" } | { type: "locked"; sealed: string } | Unlocked;
 
 /**
  * Loads this node's autolock state from lock.json.
@@ -113,7 +113,7 @@ export function openLock(dataDir: string): NodeLock {
     state = { type: "none" };
   }
 
-  const write = (keys: Uint8Array[], unlockKey: Uint8Array | undefined): Open => {
+  const write = (keys: Uint8Array[], unlockKey: Uint8Array | undefined): Unlocked => {
     const list = JSON.stringify(keys.map((key) => Buffer.from(key).toString("base64")));
     const content = unlockKey
       ? { sealed: sealBytes(unlockKey, SEAL_CONTEXTS.lockKeys, Buffer.from(list)) }
@@ -124,18 +124,18 @@ export function openLock(dataDir: string): NodeLock {
     state = { type: "open", keys, unlockKey };
     return state;
   };
-  const newest = ({ keys }: Open): Uint8Array => {
+  const newestKey = ({ keys }: Unlocked): Uint8Array => {
     const key = keys.at(-1);
     assert(key !== undefined, "an open lock must have at least one key");
     return key;
   };
   const isCurrent = (stored: string | undefined, key: Uint8Array) =>
-    stored === undefined || stored.startsWith(markOf(key));
-  const areFilesCurrent = (open: Open) =>
+    stored === undefined || stored.startsWith(headerOf(key));
+  const areFilesCurrent = (unlocked: Unlocked) =>
     [nodeKeyPath, join(dataDir, DATA_KEYS_FILE), join(dataDir, STORAGE_KEY_FILE)].every((file) =>
-      isCurrent(readText(file), newest(open)),
+      isCurrent(readText(file), newestKey(unlocked)),
     );
-  const mustBeOpen = (): Open => {
+  const requireUnlocked = (): Unlocked => {
     if (state.type === "locked") throw new ClusterError("unavailable", LOCKED);
     return state.type === "open" ? state : write([randomBytes(SEAL_KEY_BYTES)], undefined);
   };
@@ -145,23 +145,23 @@ export function openLock(dataDir: string): NodeLock {
     files: {
       seal: (context, text) => {
         if (state.type === "none") return text;
-        const key = newest(mustBeOpen());
-        return markOf(key) + sealBytes(key, context, Buffer.from(text));
+        const key = newestKey(requireUnlocked());
+        return headerOf(key) + sealBytes(key, context, Buffer.from(text));
       },
       open: (context, stored) => {
         if (!isSealed(stored)) return stored;
-        const keys = state.type === "none" ? [] : mustBeOpen().keys;
-        const key = keys.find((one) => isCurrent(stored, one));
+        const keys = state.type === "none" ? [] : requireUnlocked().keys;
+        const key = keys.find((candidate) => isCurrent(stored, candidate));
         if (!key) {
           throw new ClusterError(
             "internal",
             `Failed to decrypt a private key file of this node (${context}): the decryption key is missing from ${path}. Restore ${path}, or run "docker swarm leave --force" and join again`,
           );
         }
-        return Buffer.from(openSealed(key, context, stored.slice(markOf(key).length))).toString();
+        return Buffer.from(openSealed(key, context, stored.slice(headerOf(key).length))).toString();
       },
     },
-    make: () => void mustBeOpen(),
+    make: () => void requireUnlocked(),
     unlock: (unlockKey) => {
       assert(state.type === "locked", "unlock must only be called while the manager is locked");
       const keys = openKeys(unlockKey, state.sealed);
@@ -177,23 +177,26 @@ export function openLock(dataDir: string): NodeLock {
       state = load(path);
     },
     settle: (reseal) => {
-      const open = mustBeOpen();
-      if (!areFilesCurrent(open)) reseal();
-      if (open.keys.length > 1) write([newest(open)], open.unlockKey);
+      const unlocked = requireUnlocked();
+      if (!areFilesCurrent(unlocked)) reseal();
+      if (unlocked.keys.length > 1) write([newestKey(unlocked)], unlocked.unlockKey);
     },
     follow: (unlockKey, reseal) => {
       lock.settle(reseal);
-      const open = mustBeOpen();
-      if (areEqual(open.unlockKey, unlockKey)) return;
-      const isSwitchedOn = open.unlockKey === undefined;
-      write(isSwitchedOn ? [newest(open), randomBytes(SEAL_KEY_BYTES)] : open.keys, unlockKey);
+      const unlocked = requireUnlocked();
+      if (areEqual(unlocked.unlockKey, unlockKey)) return;
+      const isEnablingAutolock = unlocked.unlockKey === undefined;
+      write(
+        isEnablingAutolock ? [newestKey(unlocked), randomBytes(SEAL_KEY_BYTES)] : unlocked.keys,
+        unlockKey,
+      );
       lock.settle(reseal);
     },
     isAt: (unlockKey) =>
       state.type === "open" && state.keys.length === 1 && areEqual(state.unlockKey, unlockKey),
     drop: (reseal) => {
       if (state.type === "none") return;
-      mustBeOpen();
+      requireUnlocked();
       const before = state;
       state = { type: "none" };
       try {
@@ -214,7 +217,7 @@ export function openLock(dataDir: string): NodeLock {
 }
 
 /** Returns the header of an encrypted file, which identifies the key by its hash. */
-function markOf(key: Uint8Array): string {
+function headerOf(key: Uint8Array): string {
   const id = createHash("sha256").update(key).digest("hex").slice(0, 16);
   return `${FORMAT_MARKERS.sealedFile}${id}\n`;
 }
@@ -284,18 +287,18 @@ export function startLockController(options: {
   let isWoken = false;
   let isStopped = false;
   let timer: Timer | undefined;
-  let said: string | undefined;
+  let lastLoggedError: string | undefined;
 
-  const isThere = (cluster: Cluster | undefined) =>
+  const isInSync = (cluster: Cluster | undefined) =>
     !cluster || lock.isAt(unlockKeyOf(vault, cluster));
-  const step = async () => {
+  const reconcile = async () => {
     // Skip the more expensive linearizable read if the local state has no cluster object yet, or if lock.json already
     // matches the autolock setting.
-    if (isThere(manager.readLocal((view) => view.cluster()))) return;
+    if (isInSync(manager.readLocal((view) => view.cluster()))) return;
     const cluster = await manager.read((view) => view.cluster());
     if (!cluster) return;
     await options.exclusive(async () => {
-      if (isStopped || lock.isLocked() || isThere(cluster)) return;
+      if (isStopped || lock.isLocked() || isInSync(cluster)) return;
       const unlockKey = unlockKeyOf(vault, cluster);
       lock.follow(unlockKey, options.reseal);
       log.info(
@@ -303,7 +306,7 @@ export function startLockController(options: {
         "Applied the cluster's autolock setting",
       );
     });
-    said = undefined;
+    lastLoggedError = undefined;
   };
   const run = () => {
     if (isStopped) return;
@@ -312,16 +315,16 @@ export function startLockController(options: {
     isRunning = true;
     isWoken = false;
     clearTimeout(timer);
-    step()
+    reconcile()
       .catch((error: unknown) => {
         // Expected errors have a code: no leader, a missing data key or a full disk. Anything else is a bug.
         if (!(error instanceof Error) || !("code" in error)) throw error;
-        if (said !== error.message)
+        if (lastLoggedError !== error.message)
           log.warn(
             { err: error.message },
             "Failed to apply the cluster's autolock setting; will retry",
           );
-        said = error.message;
+        lastLoggedError = error.message;
         timer = setTimeout(run, RETRY_MS);
       })
       .finally(() => {

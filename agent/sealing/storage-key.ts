@@ -25,9 +25,9 @@ export function loadStorageKey(dataDir: string, files: FileSealer): Uint8Array {
   const path = join(dataDir, STORAGE_KEY_FILE);
   const stored = readText(path);
   if (stored === undefined) {
-    const made = randomBytes(SEAL_KEY_BYTES);
-    save(path, made, files);
-    return made;
+    const newKey = randomBytes(SEAL_KEY_BYTES);
+    save(path, newKey, files);
+    return newKey;
   }
   const key = Buffer.from(files.open(SEAL_CONTEXTS.storageKeyFile, stored), "base64");
   if (key.length === SEAL_KEY_BYTES) return key;

@@ -59,11 +59,11 @@ export type Vault = {
   /** Creates and stores a key for a rotation, and returns its ID. */
   prepare(nowMs: UnixMs): string;
   has(keyId: string): boolean;
-  /** Reads from the cluster object which key is active, and which key will replace it. */
+  /** Tells the vault which key is active and which key will replace it. Both IDs come from the cluster object. */
   follow(dataKeys: Cluster["dataKeys"]): void;
   /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
-  /** Whether a needed key is missing, so that keys should be fetched from other managers. */
+  /** Returns true if this manager lacks a data key and should fetch the keys from other managers. */
   isMissingKeys(): boolean;
   /**
    * Encrypts with the active key.
@@ -101,71 +101,74 @@ export function removeDataKeys(dataDir: string): void {
 export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false): Vault {
   const path = join(dataDir, DATA_KEYS_FILE);
   let keys = isLocked ? [] : load(path, files);
-  let isKeyMissed = false;
-  let told: NonNullable<Cluster["dataKeys"]> = {};
+  let hasSeenUnknownKey = false;
+  let clusterKeyIds: NonNullable<Cluster["dataKeys"]> = {};
   const find = (id: string) => keys.find((key) => key.id === id);
-  const current = () =>
-    told.sealingId === undefined
+  const activeKey = () =>
+    clusterKeyIds.sealingId === undefined
       ? keys
           .filter((key) => key.isNext !== true)
           .toSorted(byAge)
           .at(-1)
-      : find(told.sealingId);
+      : find(clusterKeyIds.sealingId);
   const isMissing = (id: string | undefined) => id !== undefined && find(id) === undefined;
-  const add = (nowMs: UnixMs, more: Pick<DataKey, "isNext">) => {
+  const add = (nowMs: UnixMs, flags: Pick<DataKey, "isNext">) => {
     const id = randomBytes(8).toString("hex");
     const key = randomBytes(SEAL_KEY_BYTES).toString("base64");
-    vault.learn([{ id, createdAtMs: nowMs, key, ...more }]);
+    vault.learn([{ id, createdAtMs: nowMs, key, ...flags }]);
     return id;
   };
 
   const vault: Vault = {
     keys: () => keys,
-    learn: (given) => {
-      const added = given.filter(
-        (one) =>
-          Buffer.from(one.key, "base64").length === SEAL_KEY_BYTES &&
-          !keys.some((known) => known.id === one.id),
+    learn: (received) => {
+      const added = received.filter(
+        (candidate) =>
+          Buffer.from(candidate.key, "base64").length === SEAL_KEY_BYTES &&
+          !keys.some((existing) => existing.id === candidate.id),
       );
       if (added.length === 0) return false;
       save(path, [...keys, ...added], files);
       keys = [...keys, ...added];
-      isKeyMissed = false;
+      hasSeenUnknownKey = false;
       return true;
     },
     make: (nowMs) => void add(nowMs, {}),
     prepare: (nowMs) => add(nowMs, { isNext: true }),
     has: (keyId) => find(keyId) !== undefined,
     follow: (dataKeys) => {
-      told = dataKeys ?? {};
+      clusterKeyIds = dataKeys ?? {};
     },
-    isCurrent: (sealed) => sealed.startsWith(`${current()?.id}.`),
+    isCurrent: (sealed) => sealed.startsWith(`${activeKey()?.id}.`),
     isMissingKeys: () =>
-      isKeyMissed || keys.length === 0 || isMissing(told.sealingId) || isMissing(told.nextId),
+      hasSeenUnknownKey ||
+      keys.length === 0 ||
+      isMissing(clusterKeyIds.sealingId) ||
+      isMissing(clusterKeyIds.nextId),
     seal: (context, data) => {
-      const with_ = current();
-      if (!with_) {
+      const dataKey = activeKey();
+      if (!dataKey) {
         throw new ClusterError(
           "unavailable",
           "This manager has not received the key that encrypts secrets yet: try again in a few seconds",
           { retry: "later" },
         );
       }
-      return `${with_.id}.${sealBytes(Buffer.from(with_.key, "base64"), context, data)}`;
+      return `${dataKey.id}.${sealBytes(Buffer.from(dataKey.key, "base64"), context, data)}`;
     },
     open: (context, sealed) => {
       try {
         return openByKeys(keys, context, sealed);
       } catch (error) {
-        if (error instanceof ClusterError && error.code === "unavailable") isKeyMissed = true;
+        if (error instanceof ClusterError && error.code === "unavailable") hasSeenUnknownKey = true;
         throw error;
       }
     },
     forget: () => {
       rmSync(path, { force: true });
       keys = [];
-      told = {};
-      isKeyMissed = false;
+      clusterKeyIds = {};
+      hasSeenUnknownKey = false;
     },
     load: () => {
       keys = load(path, files);
@@ -180,15 +183,15 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
 /** Like `Vault.open`, but with an explicit list of keys. */
 export function openByKeys(keys: readonly DataKey[], context: string, sealed: string): Uint8Array {
   const [id = "", text = ""] = sealed.split(".", 2);
-  const with_ = keys.find((key) => key.id === id);
-  if (!with_) {
+  const dataKey = keys.find((key) => key.id === id);
+  if (!dataKey) {
     throw new ClusterError(
       "unavailable",
       `Failed to decrypt "${context}": this manager does not have encryption key ${id} yet. It is requesting the key from the other managers; try again shortly`,
       { retry: "later" },
     );
   }
-  return openSealed(Buffer.from(with_.key, "base64"), context, text);
+  return openSealed(Buffer.from(dataKey.key, "base64"), context, text);
 }
 
 function byAge(a: DataKey, b: DataKey): number {
@@ -222,7 +225,10 @@ export function sealSecret(vault: Vault, id: string, spec: SecretSpec): SecretSp
   return { ...rest, Sealed: vault.seal(SEAL_CONTEXTS.secret(id), Uint8Array.fromBase64(Data)) };
 }
 
-/** Returns the spec with its data decrypted. @throws {ClusterError} see `Vault.open`. */
+/**
+ * Returns the spec with its data decrypted.
+ * @throws {ClusterError} if `Vault.open` fails.
+ */
 export function openSecret(vault: Vault, id: string, spec: SecretSpec): SecretSpec {
   const { Sealed, ...rest } = spec;
   if (Sealed === undefined) return spec;
@@ -284,8 +290,8 @@ export function openRegistryAuth(vault: Vault, stored: string): string {
 
 /**
  * Decrypts the secrets and registry credentials in a node's assignments. Calls `onFailure` for each value that cannot
- * be decrypted. If that value is a secret, it is left out, and the tasks that use it wait. If it is a task's registry
- * credentials, the task is sent without them.
+ * be decrypted. An unreadable secret is left out, so the tasks that use it wait. A task with unreadable registry
+ * credentials is sent without them.
  */
 export function openAssignments(
   vault: Vault,
@@ -296,7 +302,7 @@ export function openAssignments(
   const put = message.put.flatMap((item): AssignmentItem[] => {
     if (!isSealed(item)) return [item];
     try {
-      return [opened(vault, item)];
+      return [decryptItem(vault, item)];
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       onFailure(error);
@@ -313,7 +319,7 @@ function isSealed(item: AssignmentItem): boolean {
   return item.body.spec.ContainerSpec.PullOptions?.RegistryAuth.startsWith(AUTH_PREFIX) === true;
 }
 
-function opened(vault: Vault, item: AssignmentItem): AssignmentItem {
+function decryptItem(vault: Vault, item: AssignmentItem): AssignmentItem {
   if (item.kind === "secret") {
     return {
       ...item,

@@ -6,9 +6,9 @@
  */
 export function nearestName(name: string, known: readonly string[]): string | undefined {
   let best: { name: string; distance: number } | undefined;
-  for (const one of known) {
-    const distance = editDistance(name.toLowerCase().slice(0, 64), one.toLowerCase());
-    if (!best || distance < best.distance) best = { name: one, distance };
+  for (const candidate of known) {
+    const distance = editDistance(name.toLowerCase().slice(0, 64), candidate.toLowerCase());
+    if (!best || distance < best.distance) best = { name: candidate, distance };
   }
   return best && best.distance <= Math.max(2, best.name.length / 3) ? best.name : undefined;
 }

@@ -57,12 +57,12 @@ export function sampleTemplateContext(name = "service", labels: Labels = {}): Te
   });
 }
 
-function contextOf(of: {
+function contextOf(subject: {
   service: { id: string; name: string; labels: Labels };
   node: { nodeId: string; hostname: string; architecture: string; os: string };
   task: { id: string; name: string; slot: string };
 }): TemplateContext {
-  const { service, node, task } = of;
+  const { service, node, task } = subject;
   const Labels = new Map(Object.entries(service.labels));
   const Platform = { Architecture: node.architecture, OS: node.os };
   return {
@@ -115,22 +115,22 @@ export function checkPayloadTemplate(
 }
 
 function templateError(text: string, error: TemplateError, context: TemplateContext): ClusterError {
-  const { why, offset, word } = error;
+  const { reason, offset, word } = error;
   const before = text.slice(0, offset);
   const line = before.split("\n").length;
-  const place = `line ${line}, column ${offset - before.lastIndexOf("\n")}`;
+  const position = `line ${line}, column ${offset - before.lastIndexOf("\n")}`;
   if (context.payloadOf !== undefined) {
     return new ClusterError(
       "invalid-argument",
-      `Cannot expand template in ${context.payloadOf} at ${place}: ${why}`,
+      `Cannot expand template in ${context.payloadOf} at ${position}: ${reason}`,
     );
   }
   const close = text.indexOf("}}", offset);
-  const shown = close < 0 ? `at ${place}` : `"${text.slice(offset, close + 2)}"`;
-  const of = context.of === undefined ? "" : ` of ${context.of}`;
-  const named = word === undefined ? why : `${why}: ${word}`;
+  const action = close < 0 ? `at ${position}` : `"${text.slice(offset, close + 2)}"`;
+  const origin = context.of === undefined ? "" : ` of ${context.of}`;
+  const problem = word === undefined ? reason : `${reason}: ${word}`;
   return new ClusterError(
     "invalid-argument",
-    `Cannot expand template ${shown}${of}: ${named}; use fields such as .Service.Name, .Node.Hostname, .Task.Slot`,
+    `Cannot expand template ${action}${origin}: ${problem}; use fields such as .Service.Name, .Node.Hostname, .Task.Slot`,
   );
 }

@@ -56,11 +56,11 @@ function compareLists(
 ): void {
   const left = (from ?? []).map((item) => JSON.stringify(item));
   const right = (to ?? []).map((item) => JSON.stringify(item));
-  const gone = left.filter((item) => !right.includes(item));
-  const come = right.filter((item) => !left.includes(item));
-  for (const item of gone) changes.push({ path, from: JSON.parse(item) as unknown });
-  for (const item of come) changes.push({ path, to: JSON.parse(item) as unknown });
-  const isReordered = gone.length + come.length === 0 && left.join() !== right.join();
+  const removed = left.filter((item) => !right.includes(item));
+  const added = right.filter((item) => !left.includes(item));
+  for (const item of removed) changes.push({ path, from: JSON.parse(item) as unknown });
+  for (const item of added) changes.push({ path, to: JSON.parse(item) as unknown });
+  const isReordered = removed.length + added.length === 0 && left.join() !== right.join();
   if (isReordered) changes.push(fieldChange(path, from, to));
 }
 

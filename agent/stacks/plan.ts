@@ -80,7 +80,7 @@ export type StackWish = {
    * configs.
    */
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
-  /** For a rollback, the number of the revision that is restored. */
+  /** For a rollback, the number of the stack revision to restore. */
   repeats?: number;
   /** True if the stack's existing services that are no longer in the Compose files should be removed. */
   prune: boolean;
@@ -117,7 +117,7 @@ type Draft = {
   scratch: Scratch;
   stack: string;
   stackId: string;
-  wish: StackWish;
+  deployment: StackWish;
   tools: PlanTools;
   actions: StoreAction[];
   changes: StackChange[];
@@ -125,79 +125,79 @@ type Draft = {
    * The services that lose a published port to another service in this deployment, by name. Each value is the service
    * as it was before the deployment.
    */
-  released: Map<string, Service>;
+  portDonors: Map<string, Service>;
   warnings: string[];
   /**
    * The versions of the existing objects that were read while planning. They are hashed into the plan's token, so that
    * the token becomes invalid if one of them changes.
    */
-  basis: (string | number)[];
+  readVersions: (string | number)[];
 };
 
 /**
  * Plans a deployment.
  * @throws {ClusterError} when the deployment would be rejected, for example because of a name, subnet or port conflict.
  */
-export function planStack(view: ClusterView, wish: StackWish, tools: PlanTools): StackPlan {
-  validateName(wish.name);
+export function planStack(view: ClusterView, deployment: StackWish, tools: PlanTools): StackPlan {
+  validateName(deployment.name);
   checkManagersSupportStacks(view);
-  const known = view.stackByName(wish.name);
+  const existingStack = view.stackByName(deployment.name);
   const draft: Draft = {
     scratch: createScratch(view, tools.nowMs),
-    stack: wish.name,
-    stackId: known?.id ?? newId(tools.random),
-    wish,
+    stack: deployment.name,
+    stackId: existingStack?.id ?? newId(tools.random),
+    deployment,
     tools,
     actions: [],
     changes: [],
-    released: new Map(),
+    portDonors: new Map(),
     warnings: [],
-    basis: [known?.version ?? 0],
+    readVersions: [existingStack?.version ?? 0],
   };
-  checkExternalsExist(view, wish.model.externals);
+  checkExternalsExist(view, deployment.model.externals);
   planRemovals(draft);
-  planReleases(draft);
-  for (const network of wish.model.networks)
-    named("network", network, () => planOwnNetwork(draft, network));
-  for (const secret of wish.model.secrets)
-    named("secret", secret, () => planData(draft, DATA_KINDS.secrets, secret));
-  for (const config of wish.model.configs)
-    named("config", config, () => planData(draft, DATA_KINDS.configs, config));
-  for (const service of wish.model.services)
-    named("service", service, () => planService(draft, service));
-  listUnusedNetworks(draft, known?.revisions.at(-1)?.model);
-  const newest = known?.revisions.at(-1);
+  planPortReleases(draft);
+  for (const network of deployment.model.networks)
+    withErrorContext("network", network, () => planStackNetwork(draft, network));
+  for (const secret of deployment.model.secrets)
+    withErrorContext("secret", secret, () => planData(draft, DATA_KINDS.secrets, secret));
+  for (const config of deployment.model.configs)
+    withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
+  for (const service of deployment.model.services)
+    withErrorContext("service", service, () => planService(draft, service));
+  listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
+  const newest = existingStack?.revisions.at(-1);
   // Sort the images, because revisions are compared as JSON.
-  const images = Object.fromEntries(byKey(wish.images));
-  const isSameWish =
+  const images = Object.fromEntries(byKey(deployment.images));
+  const isSameRevision =
     newest !== undefined &&
     JSON.stringify([newest.files, newest.model, newest.images]) ===
-      JSON.stringify([wish.files, wish.model, images]);
+      JSON.stringify([deployment.files, deployment.model, images]);
   let revision = newest?.number ?? 0;
-  if (!isSameWish) {
-    const revisions = withRevision(known?.revisions ?? [], {
+  if (!isSameRevision) {
+    const revisions = withRevision(existingStack?.revisions ?? [], {
       atMs: tools.nowMs,
-      files: wish.files,
-      model: wish.model,
+      files: deployment.files,
+      model: deployment.model,
       images,
-      ...(wish.repeats === undefined ? {} : { repeats: wish.repeats }),
+      ...(deployment.repeats === undefined ? {} : { repeats: deployment.repeats }),
     });
-    checkStackSize(wish.name, revisions);
+    checkStackSize(deployment.name, revisions);
     revision = revisions.at(-1)?.number ?? 0;
     propose(
       draft,
-      known
+      existingStack
         ? {
             type: "update",
             table: "stack",
-            id: known.id,
-            ifVersion: known.version,
+            id: existingStack.id,
+            ifVersion: existingStack.version,
             set: { revisions },
           }
         : {
             type: "create",
             table: "stack",
-            object: { id: draft.stackId, spec: { Name: wish.name }, revisions },
+            object: { id: draft.stackId, spec: { Name: deployment.name }, revisions },
           },
     );
   }
@@ -236,15 +236,15 @@ function checkStackSize(name: string, revisions: readonly StackRevision[]): void
 }
 
 /**
- * Computes the token that identifies a deployment plan. It hashes the requested stack, the versions of the existing
- * objects, and the list of changes. New object IDs and effect descriptions are excluded, because they differ between
- * otherwise identical plans.
+ * Computes the token that identifies a deployment plan. The token is a hash of the requested stack, the versions of the
+ * existing objects, and the list of changes. It excludes new object IDs and the descriptions of effects, because they
+ * differ between otherwise identical plans.
  */
-function tokenOf({ stack, basis, changes, wish }: Draft): string {
-  const { model, data, images, prune, repeats = 0 } = wish;
+function tokenOf({ stack, readVersions, changes, deployment }: Draft): string {
+  const { model, data, images, prune, repeats = 0 } = deployment;
   const touched = changes.map(({ kind, name, action }) => [kind, name, action]);
   const maps = [data.secrets, data.configs, images].map(byKey);
-  const text = JSON.stringify([stack, basis, touched, model, maps, prune, repeats]);
+  const text = JSON.stringify([stack, readVersions, touched, model, maps, prune, repeats]);
   return new Bun.CryptoHasher("sha256").update(text).digest("hex").slice(0, 32);
 }
 
@@ -253,7 +253,11 @@ function byKey(map: ReadonlyMap<string, string>): [string, string][] {
 }
 
 /** Runs `plan` and prefixes any error with the object's kind and name. */
-function named(kind: StackChange["kind"], { Name }: { Name: string }, plan: () => void): void {
+function withErrorContext(
+  kind: StackChange["kind"],
+  { Name }: { Name: string },
+  plan: () => void,
+): void {
   try {
     plan();
   } catch (error) {
@@ -264,19 +268,19 @@ function named(kind: StackChange["kind"], { Name }: { Name: string }, plan: () =
 }
 
 function propose(draft: Draft, action: StoreAction): void {
-  const made = withoutKnownVersion(draft, action);
-  draft.scratch.do(made);
-  draft.actions.push(made);
+  const adjusted = withoutKnownVersion(draft, action);
+  draft.scratch.do(adjusted);
+  draft.actions.push(adjusted);
 }
 
 /**
- * A service that gives up a published port is updated twice in one Raft proposal. This function drops the version check
- * from the second update: the first update already checks the version, and the version between the two is not known in
- * advance.
+ * Drops the version check from a service's second update in one Raft proposal. A service is updated twice when it gives
+ * a published port to another service. The first update already checks the version, and the version between the two
+ * updates is not known in advance.
  */
 function withoutKnownVersion(draft: Draft, action: StoreAction): StoreAction {
   if (action.type !== "update" || action.table !== "service") return action;
-  const isReleased = [...draft.released.values()].some(({ id }) => id === action.id);
+  const isReleased = [...draft.portDonors.values()].some(({ id }) => id === action.id);
   if (!isReleased) return action;
   const { ifVersion: _known, ...rest } = action;
   return rest;
@@ -311,13 +315,18 @@ function checkExternalsExist(view: ClusterView, externals: StackModel["externals
  * take their ports.
  */
 function planRemovals(draft: Draft): void {
-  if (!draft.wish.prune) return;
-  const wanted = new Set(draft.wish.model.services.map(({ Name }) => Name));
+  if (!draft.deployment.prune) return;
+  const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
   for (const { id, spec } of draft.scratch.view.services()) {
-    if (spec.Labels?.[STACK_LABEL] !== draft.stack || wanted.has(spec.Name)) continue;
+    if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
     propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
-    addChange(draft, { kind: "service", name: spec.Name, action: "remove", effect: stops(count) });
+    addChange(draft, {
+      kind: "service",
+      name: spec.Name,
+      action: "remove",
+      effect: describeStop(count),
+    });
   }
 }
 
@@ -325,20 +334,20 @@ function planRemovals(draft: Draft): void {
  * Plans the removal of published ports that move from one service of the stack to another. Any remaining port conflict
  * is reported later, when the service that takes the port is validated.
  */
-function planReleases(draft: Draft): void {
-  const { services } = draft.wish.model;
+function planPortReleases(draft: Draft): void {
+  const { services } = draft.deployment.model;
   const takers = portTakers(services);
-  for (const wish of services) {
-    const service = draft.scratch.view.serviceByName(wish.Name);
+  for (const newSpec of services) {
+    const service = draft.scratch.view.serviceByName(newSpec.Name);
     if (!service || service.spec.Labels?.[STACK_LABEL] !== draft.stack) continue;
-    const set = withoutMovedPorts(service, wish, takers);
+    const set = withoutMovedPorts(service, newSpec, takers);
     if (!set) continue;
     const { id, version: ifVersion } = service;
     // This update only removes the ports that the service must release. A later action in the same Raft proposal sets
     // the service's new spec.
     propose(draft, { type: "update", table: "service", id, ifVersion, set, isSameSpec: true });
-    draft.released.set(wish.Name, service);
-    warnOfRollback(draft, wish);
+    draft.portDonors.set(newSpec.Name, service);
+    warnOfRollback(draft, newSpec);
   }
 }
 
@@ -349,49 +358,49 @@ function warnOfRollback({ stack, warnings }: Draft, { Name, UpdateConfig }: Serv
   );
 }
 
-function planService(draft: Draft, given: ServiceSpec): void {
-  const { scratch, tools, wish } = draft;
-  const current = scratch.view.serviceByName(given.Name);
-  const before = draft.released.get(given.Name) ?? current;
+function planService(draft: Draft, fileSpec: ServiceSpec): void {
+  const { scratch, tools, deployment } = draft;
+  const current = scratch.view.serviceByName(fileSpec.Name);
+  const before = draft.portDonors.get(fileSpec.Name) ?? current;
   if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
-  const wanted = desiredSpec(draft, given, before);
-  const auth = wish.authOf(wanted);
+  const desired = desiredSpec(draft, fileSpec, before);
+  const auth = deployment.authOf(desired);
   const sealed = before
     ? (sameAuth(tools.vault, before, auth) ??
       sealedAuth(tools.vault, auth) ??
       keptAuth(before, "spec"))
     : sealedAuth(tools.vault, auth);
-  const spec = resolveContainerOptions(withAuth(wanted, sealed));
+  const spec = resolveContainerOptions(withAuth(desired, sealed));
   validateServiceSpec(scratch.view, spec, before);
   const change = { kind: "service", name: spec.Name } as const;
   const warn = () => {
     for (const text of specWarnings(scratch.view, spec)) {
-      // Skip a warning that was already given for one of the stack's new networks.
+      // Skip a warning that the plan already contains because it was raised for a new network of the stack.
       if (!draft.warnings.includes(text)) draft.warnings.push(`service ${spec.Name}: ${text}`);
     }
   };
   if (!before || !current) {
     warn();
     propose(draft, createServiceAction(newId(tools.random), spec, tools.nowMs));
-    addChange(draft, { ...change, action: "create", effect: starts(spec) });
+    addChange(draft, { ...change, action: "create", effect: describeStart(spec) });
     return;
   }
   rejectImmutableChanges(before.spec, spec);
-  draft.basis.push(before.specVersion);
+  draft.readVersions.push(before.specVersion);
   // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
   if (isSameSpec(withEnumDefaults(before.spec), withEnumDefaults(spec))) {
     keepService(draft, before);
     return;
   }
   warn();
-  // Base the update on `current`, because it no longer lists the ports that were moved to other services. A rollback
-  // then cannot take those ports back.
+  // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
+  // services, so a rollback cannot take those ports back.
   propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
   addChange(draft, {
     ...change,
     action: "update",
     fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
-    effect: replaces(scratch.view, before, spec),
+    effect: describeUpdate(scratch.view, before, spec),
   });
 }
 
@@ -418,14 +427,18 @@ function keepService(draft: Draft, { id, spec, version, updateStatus }: Service)
 /**
  * Returns the normalized spec, with names resolved to IDs, the image pinned and the existing ForceUpdate count kept.
  */
-function desiredSpec(draft: Draft, given: ServiceSpec, before: Service | undefined): ServiceSpec {
+function desiredSpec(
+  draft: Draft,
+  fileSpec: ServiceSpec,
+  before: Service | undefined,
+): ServiceSpec {
   const { view } = draft.scratch;
-  const aligned = alignKeys(withoutNulls(structuredClone(given)), serviceSpecSchema);
-  const named = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
-  const { spec, unknown } = resolveNetworks(view, named);
+  const aligned = alignKeys(withoutNulls(structuredClone(fileSpec)), serviceSpecSchema);
+  const normalized = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
+  const { spec, unknown } = resolveNetworks(view, normalized);
   if (unknown !== undefined) throw new ClusterError("not-found", `network ${unknown} not found`);
   const container = { ...spec.TaskTemplate.ContainerSpec };
-  const image = draft.wish.images.get(given.Name);
+  const image = draft.deployment.images.get(fileSpec.Name);
   if (image !== undefined) container.Image = image;
   const withIds = (
     references: Record<string, unknown>[] | undefined,
@@ -463,9 +476,9 @@ function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
   const { PullOptions: _auth, EngineOptions: _resolved, ...container } = TaskTemplate.ContainerSpec;
   const withoutIds = (references: Record<string, unknown>[] | undefined) =>
     references?.map(({ SecretID: _secret, ConfigID: _config, ...reference }) => reference);
-  const Networks = TaskTemplate.Networks?.map((one) => ({
-    ...one,
-    Target: view.network(one.Target)?.spec.Name ?? one.Target,
+  const Networks = TaskTemplate.Networks?.map((attachment) => ({
+    ...attachment,
+    Target: view.network(attachment.Target)?.spec.Name ?? attachment.Target,
   }));
   const ContainerSpec = {
     ...container,
@@ -475,37 +488,38 @@ function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
   return { ...rest, TaskTemplate: { ...TaskTemplate, ContainerSpec, Networks } };
 }
 
-function tasks(count: number): string {
+function taskCountText(count: number): string {
   return count === 1 ? "1 task" : `${count} tasks`;
 }
 
-function stops(count: number): string {
-  return count === 0 ? "" : `stops ${tasks(count)}`;
+function describeStop(count: number): string {
+  return count === 0 ? "" : `stops ${taskCountText(count)}`;
 }
 
-function starts(spec: ServiceSpec): string {
+function describeStart(spec: ServiceSpec): string {
   const { Replicated, ReplicatedJob } = spec.Mode;
-  if (Replicated) return `starts ${tasks(Replicated.Replicas ?? 1)}`;
+  if (Replicated) return `starts ${taskCountText(Replicated.Replicas ?? 1)}`;
   if (isScheduled(spec)) return `runs on schedule: ${spec.Labels?.[SCHEDULE_LABEL]}`;
-  if (ReplicatedJob) return `runs ${tasks(ReplicatedJob.TotalCompletions ?? 1)} to completion`;
+  if (ReplicatedJob)
+    return `runs ${taskCountText(ReplicatedJob.TotalCompletions ?? 1)} to completion`;
   return spec.Mode.GlobalJob ? "runs once on every node" : "starts a task on every node";
 }
 
-function replaces(view: ClusterView, before: Service, spec: ServiceSpec): string {
+function describeUpdate(view: ClusterView, before: Service, spec: ServiceSpec): string {
   if (isScheduled(spec)) return "applies from the next scheduled run";
   if (isJob(spec)) return "the job runs again";
   // Use a spec version that no task has, so that isTaskDirty() compares each task's spec instead of its version.
   const after = { ...before, spec, specVersion: -1 };
-  const wanted = view.tasksByService(before.id).filter(shouldRun);
-  const count = wanted.filter((task) => isTaskDirty(view, after, task)).length;
+  const activeTasks = view.tasksByService(before.id).filter(shouldRun);
+  const count = activeTasks.filter((task) => isTaskDirty(view, after, task)).length;
   const { Parallelism = 1, Order = "stop-first" } = spec.UpdateConfig ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
   const replaced =
-    count === 0 ? "no task is replaced" : `replaces ${tasks(count)}, ${pace}, ${Order}`;
+    count === 0 ? "no task is replaced" : `replaces ${taskCountText(count)}, ${pace}, ${Order}`;
   const from = before.spec.Mode.Replicated?.Replicas ?? 1;
   const to = spec.Mode.Replicated?.Replicas ?? 1;
   if (to === from) return replaced;
-  return `${replaced}; ${to > from ? "starts" : "stops"} ${tasks(Math.abs(to - from))}`;
+  return `${replaced}; ${to > from ? "starts" : "stops"} ${taskCountText(Math.abs(to - from))}`;
 }
 
 // ---- networks, secrets, configs ---------------------------------------------------------------
@@ -524,16 +538,16 @@ function ownershipConflict(draft: Draft): ClusterError {
 function adoptOrRelabel(
   draft: Draft,
   change: Pick<StackChange, "kind" | "name">,
-  labels: { before: Labels; wanted: Labels },
+  labels: { before: Labels; desired: Labels },
   relabel: (labels: Labels) => StoreAction,
 ): void {
-  const wanted = { ...labels.wanted, [STACK_ID_LABEL]: draft.stackId };
-  const fields = diffFields({ Labels: labels.before }, { Labels: wanted });
+  const desired = { ...labels.desired, [STACK_ID_LABEL]: draft.stackId };
+  const fields = diffFields({ Labels: labels.before }, { Labels: desired });
   if (fields.length === 0) {
     addChange(draft, { ...change, action: "keep" });
     return;
   }
-  propose(draft, relabel(wanted));
+  propose(draft, relabel(desired));
   const isOurs = labels.before[STACK_ID_LABEL] === draft.stackId;
   addChange(draft, {
     ...change,
@@ -543,7 +557,7 @@ function adoptOrRelabel(
   });
 }
 
-function planOwnNetwork(draft: Draft, model: StackNetwork): void {
+function planStackNetwork(draft: Draft, model: StackNetwork): void {
   const { view } = draft.scratch;
   const request = checkShape(
     { ...model, Labels: { ...model.Labels, [STACK_ID_LABEL]: draft.stackId } },
@@ -556,7 +570,7 @@ function planOwnNetwork(draft: Draft, model: StackNetwork): void {
     checkNetworkUnchanged(before, request);
     warnOfIgnoredNetworkChanges(draft, before, request);
     const { Labels } = before.spec;
-    adoptOrRelabel(draft, change, { before: Labels, wanted: Labels }, (Labels) => ({
+    adoptOrRelabel(draft, change, { before: Labels, desired: Labels }, (Labels) => ({
       type: "update",
       table: "network",
       id: before.id,
@@ -591,22 +605,25 @@ function addressText(address: string): string {
 }
 
 /** Rejects a change to an existing network's settings. The network cannot be recreated while tasks use it. */
-function checkNetworkUnchanged({ spec }: Network, wanted: NetworkCreate): void {
-  // Compare only the address families that the file specifies, because the cluster allocates the other family.
-  const named = new Set(wanted.IPAM.Config.map(({ Subnet }) => Subnet?.includes(":")));
+function checkNetworkUnchanged({ spec }: Network, desired: NetworkCreate): void {
+  // Compare only the subnets of the address families (IPv4, IPv6) that the file specifies. The cluster allocates the
+  // subnets of the other family.
+  const families = new Set(desired.IPAM.Config.map(({ Subnet }) => Subnet?.includes(":")));
   const subnets = (config: readonly { Subnet?: string }[]) =>
     config
-      .flatMap(({ Subnet }) => (Subnet && named.has(Subnet.includes(":")) ? rangeText(Subnet) : []))
+      .flatMap(({ Subnet }) =>
+        Subnet && families.has(Subnet.includes(":")) ? rangeText(Subnet) : [],
+      )
       .sort();
-  const compared = (one: typeof spec | NetworkCreate) => ({
-    Driver: one.Driver,
-    Internal: one.Internal,
-    Attachable: one.Attachable,
-    EnableIPv6: one.EnableIPv6,
-    Options: one.Options,
-    Subnets: subnets(one.IPAM?.Config ?? []),
+  const compared = (network: typeof spec | NetworkCreate) => ({
+    Driver: network.Driver,
+    Internal: network.Internal,
+    Attachable: network.Attachable,
+    EnableIPv6: network.EnableIPv6,
+    Options: network.Options,
+    Subnets: subnets(network.IPAM?.Config ?? []),
   });
-  const [first] = diffFields(compared(spec), compared(wanted));
+  const [first] = diffFields(compared(spec), compared(desired));
   if (!first) return;
   throw new ClusterError(
     "failed-precondition",
@@ -618,45 +635,53 @@ function checkNetworkUnchanged({ spec }: Network, wanted: NetworkCreate): void {
  * Warns if a network's labels, gateway or IP range have changed. These changes cannot be applied to an existing
  * network, but the services work without them.
  */
-function warnOfIgnoredNetworkChanges(draft: Draft, { spec }: Network, wanted: NetworkCreate): void {
+function warnOfIgnoredNetworkChanges(
+  draft: Draft,
+  { spec }: Network,
+  desired: NetworkCreate,
+): void {
   const { [STACK_ID_LABEL]: _before, ...before } = spec.Labels;
-  const { [STACK_ID_LABEL]: _wanted, ...labels } = wanted.Labels;
+  const { [STACK_ID_LABEL]: _desired, ...labels } = desired.Labels;
   const fields = diffFields({ Labels: before }, { Labels: labels });
-  for (const pool of wanted.IPAM.Config) {
+  for (const pool of desired.IPAM.Config) {
     const subnet = pool.Subnet === undefined ? undefined : rangeText(pool.Subnet);
-    const known = spec.IPAM.Config.find((one) => rangeText(one.Subnet ?? "") === subnet);
-    if (!known) continue;
-    const isOtherGateway =
-      pool.Gateway !== undefined && addressText(pool.Gateway) !== addressText(known.Gateway ?? "");
-    if (isOtherGateway) fields.push({ path: "Gateway", from: known.Gateway, to: pool.Gateway });
-    if (rangeText(pool.IPRange ?? "") !== rangeText(known.IPRange ?? "")) {
-      fields.push({ path: "IPRange", from: known.IPRange, to: pool.IPRange });
+    const existingPool = spec.IPAM.Config.find(
+      (candidate) => rangeText(candidate.Subnet ?? "") === subnet,
+    );
+    if (!existingPool) continue;
+    const hasGatewayChanged =
+      pool.Gateway !== undefined &&
+      addressText(pool.Gateway) !== addressText(existingPool.Gateway ?? "");
+    if (hasGatewayChanged)
+      fields.push({ path: "Gateway", from: existingPool.Gateway, to: pool.Gateway });
+    if (rangeText(pool.IPRange ?? "") !== rangeText(existingPool.IPRange ?? "")) {
+      fields.push({ path: "IPRange", from: existingPool.IPRange, to: pool.IPRange });
     }
   }
   if (fields.length === 0) return;
-  const value = (given: unknown) => (given === undefined ? "unset" : JSON.stringify(given));
-  const what = fields.map(
+  const value = (raw: unknown) => (raw === undefined ? "unset" : JSON.stringify(raw));
+  const differences = fields.map(
     ({ path, from, to }) => `${path} is ${value(from)}, but the file has ${value(to)}`,
   );
   draft.warnings.push(
-    `network ${wanted.Name} cannot be changed and keeps its settings (${what.join("; ")}): to create a new network instead, give it another "name:" in the Compose file`,
+    `network ${desired.Name} cannot be changed and keeps its settings (${differences.join("; ")}): to create a new network instead, give it another "name:" in the Compose file`,
   );
 }
 
-function planData(draft: Draft, of: DataKind, model: StackData): void {
-  const { scratch, tools, wish } = draft;
-  const data = wish.data[`${of.kind}s`].get(model.Name);
-  const before = of.byName(scratch.view, model.Name);
+function planData(draft: Draft, dataKind: DataKind, model: StackData): void {
+  const { scratch, tools, deployment } = draft;
+  const data = deployment.data[`${dataKind.kind}s`].get(model.Name);
+  const before = dataKind.byName(scratch.view, model.Name);
   const labels = { ...model.Labels, [STACK_ID_LABEL]: draft.stackId };
-  const change = { kind: of.kind, name: model.Name } as const;
+  const change = { kind: dataKind.kind, name: model.Name } as const;
   if (before) {
     if (before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
     if (data !== undefined) checkDataUnchanged(tools.vault, before, data);
     checkTemplatingUnchanged(before, model);
     const { Labels } = before.spec;
-    adoptOrRelabel(draft, change, { before: Labels, wanted: labels }, (Labels) => ({
+    adoptOrRelabel(draft, change, { before: Labels, desired: labels }, (Labels) => ({
       type: "update",
-      table: of.kind,
+      table: dataKind.kind,
       id: before.id,
       ifVersion: before.version,
       set: { spec: { ...before.spec, Labels } },
@@ -669,11 +694,11 @@ function planData(draft: Draft, of: DataKind, model: StackData): void {
       "the secret or config was removed after the revision that you are rolling back to, and its data cannot be restored: deploy the Compose file again",
     );
   }
-  const given = { ...model, Labels: labels, Data: data };
-  const spec = checkDataSpec(of, checkShape(given, dataSpecSchema));
+  const input = { ...model, Labels: labels, Data: data };
+  const spec = checkDataSpec(dataKind, checkShape(input, dataSpecSchema));
   const id = newId(tools.random);
-  const stored: SecretSpec = of.isSealed ? sealSecret(tools.vault, id, spec) : spec;
-  propose(draft, { type: "create", table: of.kind, object: { id, spec: stored } });
+  const stored: SecretSpec = dataKind.isSealed ? sealSecret(tools.vault, id, spec) : spec;
+  propose(draft, { type: "create", table: dataKind.kind, object: { id, spec: stored } });
   addChange(draft, { ...change, action: "create" });
 }
 
@@ -704,10 +729,10 @@ function checkTemplatingUnchanged({ spec }: Secret, { Templating }: StackData): 
  * uses them.
  */
 function listUnusedNetworks(draft: Draft, before: StackModel | undefined): void {
-  const wanted = new Set(draft.wish.model.networks.map(({ Name }) => Name));
+  const desiredNames = new Set(draft.deployment.model.networks.map(({ Name }) => Name));
   for (const { Name } of before?.networks ?? []) {
     const labels = draft.scratch.view.networkByName(Name)?.spec.Labels;
-    if (wanted.has(Name) || labels?.[STACK_ID_LABEL] !== draft.stackId) continue;
+    if (desiredNames.has(Name) || labels?.[STACK_ID_LABEL] !== draft.stackId) continue;
     const effect = "once no task uses it";
     addChange(draft, { kind: "network", name: Name, action: "remove", effect });
   }

@@ -7,9 +7,9 @@ import type { PortConfig, Service, ServiceSpec } from "../../core/objects/servic
 /** Maps `<protocol>/<port>` to the names of the services that publish that port in the new revision. */
 export type PortTakers = ReadonlyMap<string, ReadonlySet<string>>;
 
-export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
+export function portTakers(specs: readonly ServiceSpec[]): PortTakers {
   const takers = new Map<string, Set<string>>();
-  for (const { Name, EndpointSpec } of wishes) {
+  for (const { Name, EndpointSpec } of specs) {
     for (const port of EndpointSpec?.Ports ?? []) {
       const key = portKey(port);
       if (key !== undefined) takers.set(key, (takers.get(key) ?? new Set()).add(Name));
@@ -21,44 +21,45 @@ export function portTakers(wishes: readonly ServiceSpec[]): PortTakers {
 /**
  * Returns the service's spec and endpoint, minus the published ports that are moving to other services. Returns
  * `undefined` if no port is moving.
- * @param wish the service's spec in the stack's new revision
+ * @param newSpec the service's spec in the stack's new revision
  */
 export function withoutMovedPorts(
   { spec, endpoint }: Service,
-  wish: ServiceSpec,
+  newSpec: ServiceSpec,
   takers: PortTakers,
 ): Partial<Pick<Service, "spec" | "endpoint">> | undefined {
-  const named = spec.EndpointSpec?.Ports ?? [];
-  const namedKeys = new Set(named.map(portKey));
-  const isOpen = wish.EndpointSpec?.Ports?.some((port) => !port.PublishedPort) ?? false;
+  const specPorts = spec.EndpointSpec?.Ports ?? [];
+  const specPortKeys = new Set(specPorts.map(portKey));
+  const wantsDynamicPort =
+    newSpec.EndpointSpec?.Ports?.some((port) => !port.PublishedPort) ?? false;
   const becomesHostPort = (port: PortConfig) =>
     port.PublishMode !== "host" &&
-    wish.EndpointSpec?.Ports?.some(
-      (one) => one.PublishMode === "host" && portKey(one) === portKey(port),
+    newSpec.EndpointSpec?.Ports?.some(
+      (other) => other.PublishMode === "host" && portKey(other) === portKey(port),
     );
-  const stays = (port: PortConfig) => {
-    const found = takers.get(portKey(port) ?? "");
-    if (found === undefined) return true;
+  const keepsPort = (port: PortConfig) => {
+    const publishers = takers.get(portKey(port) ?? "");
+    if (publishers === undefined) return true;
     // Several services can share a host-mode port, but only if none of them publishes it in ingress mode.
-    return found.has(spec.Name) && (found.size === 1 || !becomesHostPort(port));
+    return publishers.has(spec.Name) && (publishers.size === 1 || !becomesHostPort(port));
   };
-  const kept = named.filter(stays);
-  const served = endpoint?.ports.filter(
+  const remainingSpecPorts = specPorts.filter(keepsPort);
+  const remainingEndpointPorts = endpoint?.ports.filter(
     // Keep an automatically assigned port as long as the file still asks for automatic assignment.
-    (port) => stays(port) || (isOpen && !namedKeys.has(portKey(port))),
+    (port) => keepsPort(port) || (wantsDynamicPort && !specPortKeys.has(portKey(port))),
   );
-  const without = {
-    ...(kept.length === named.length
+  const update = {
+    ...(remainingSpecPorts.length === specPorts.length
       ? {}
-      : { spec: { ...spec, EndpointSpec: { ...spec.EndpointSpec, Ports: kept } } }),
-    ...(!endpoint || served?.length === endpoint.ports.length
+      : { spec: { ...spec, EndpointSpec: { ...spec.EndpointSpec, Ports: remainingSpecPorts } } }),
+    ...(!endpoint || remainingEndpointPorts?.length === endpoint.ports.length
       ? {}
-      : { endpoint: { ...endpoint, ports: served ?? [] } }),
+      : { endpoint: { ...endpoint, ports: remainingEndpointPorts ?? [] } }),
   };
-  return Object.keys(without).length === 0 ? undefined : without;
+  return Object.keys(update).length === 0 ? undefined : update;
 }
 
-/** Returns `undefined` if the published port is assigned automatically. */
+/** Returns `<protocol>/<published port>`, or `undefined` if the published port is assigned automatically. */
 function portKey({ Protocol = "tcp", PublishedPort }: PortConfig): string | undefined {
   return PublishedPort ? `${Protocol}/${PublishedPort}` : undefined;
 }

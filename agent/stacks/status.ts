@@ -54,8 +54,8 @@ export function stackStatus(
   view: ClusterView,
   stack: Stack,
 ): { state: StackState; services: StackServiceStatus[] } {
-  const wanted = stack.revisions.at(-1)?.model.services ?? [];
-  const services = wanted.map((spec): StackServiceStatus => {
+  const specs = stack.revisions.at(-1)?.model.services ?? [];
+  const services = specs.map((spec): StackServiceStatus => {
     const service = view.serviceByName(spec.Name);
     const image = spec.TaskTemplate.ContainerSpec.Image;
     if (service?.spec.Labels?.[STACK_LABEL] !== stack.spec.Name) {
@@ -70,7 +70,7 @@ export function stackStatus(
 function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   const tasks = view.tasksByService(service.id);
   const { RunningTasks, DesiredTasks, CompletedTasks } = serviceStatus(service, view);
-  const told = {
+  const summary = {
     name: service.spec.Name,
     id: service.id,
     image: service.spec.TaskTemplate.ContainerSpec.Image,
@@ -82,27 +82,31 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   const reason = newestError(view, service);
   const withReason = reason === undefined ? {} : { reason };
   if (isJob(service.spec)) {
-    if (isScheduled(service.spec)) return { ...told, state: "scheduled", ...withReason };
-    if (hasCompleted(service, view)) return { ...told, state: "completed" };
+    if (isScheduled(service.spec)) return { ...summary, state: "scheduled", ...withReason };
+    if (hasCompleted(service, view)) return { ...summary, state: "completed" };
     const failed = permanentlyFailedTask(service, view);
-    if (!failed) return { ...told, state: "starting", ...withReason };
-    return { ...told, state: "failed", reason: failed.status.err ?? failed.status.message };
+    if (!failed) return { ...summary, state: "starting", ...withReason };
+    return { ...summary, state: "failed", reason: failed.status.err ?? failed.status.message };
   }
   const updateState = updateStatus?.state;
   switch (updateState) {
     case "paused":
     case "rollback_paused":
-      return { ...told, state: "paused", reason: withLastTaskError(updateStatus?.message, tasks) };
+      return {
+        ...summary,
+        state: "paused",
+        reason: withLastTaskError(updateStatus?.message, tasks),
+      };
     case "rollback_started":
     case "rollback_completed":
       return {
-        ...told,
+        ...summary,
         state: "rolled-back",
         reason: withLastTaskError(updateStatus?.message, tasks),
       };
     case "updating":
       return {
-        ...told,
+        ...summary,
         state: "updating",
         ...(updateStatus?.message === UPDATE_IN_PROGRESS
           ? withReason
@@ -117,20 +121,20 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   const isOutdated = tasks.some(
     (task) => shouldRun(task) && !isDisconnected(view, task) && isTaskDirty(view, service, task),
   );
-  if (isOutdated) return { ...told, state: "updating", ...withReason };
+  if (isOutdated) return { ...summary, state: "updating", ...withReason };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
-  if (isNew || RunningTasks < DesiredTasks) return { ...told, state: "starting", ...withReason };
-  return { ...told, state: "running" };
+  if (isNew || RunningTasks < DesiredTasks) return { ...summary, state: "starting", ...withReason };
+  return { ...summary, state: "running" };
 }
 
 /**
- * Appends the most recent task error to the status message, as the likely cause of a failed update. Tasks of all spec
- * versions count. The error is appended because the message of a completed rollback omits it.
+ * Appends the most recent task error to an update's status message, as the likely cause of the failure. The message of
+ * a completed rollback does not include that error. Tasks of all spec versions are considered.
  */
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
-  const dead = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
-  const err = dead.toSorted((a, b) => a.status.atMs - b.status.atMs).at(-1)?.status.err;
+  const failedTasks = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
+  const err = failedTasks.toSorted((a, b) => a.status.atMs - b.status.atMs).at(-1)?.status.err;
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
 }
 

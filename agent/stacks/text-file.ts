@@ -4,7 +4,7 @@ import { isUtf8 } from "node:buffer";
 /** The error message for a file that `decodeText` cannot decode. */
 export const INVALID_ENCODING = "the file is not valid UTF-8; save it as UTF-8";
 
-const MARKS = [
+const BYTE_ORDER_MARKS = [
   { mark: [0xef, 0xbb, 0xbf], encoding: "utf-8" },
   { mark: [0xff, 0xfe], encoding: "utf-16le" },
   { mark: [0xfe, 0xff], encoding: "utf-16be" },
@@ -20,10 +20,12 @@ export function decodeText(bytes: Uint8Array): string | undefined {
 }
 
 function decodeCharacters(bytes: Uint8Array): string | undefined {
-  const found = MARKS.find(({ mark }) => mark.every((byte, at) => bytes[at] === byte));
-  if (!found) return isUtf8(bytes) ? Buffer.from(bytes).toString("utf8") : undefined;
+  const bom = BYTE_ORDER_MARKS.find(({ mark }) =>
+    mark.every((byte, index) => bytes[index] === byte),
+  );
+  if (!bom) return isUtf8(bytes) ? Buffer.from(bytes).toString("utf8") : undefined;
   try {
-    return new TextDecoder(found.encoding, { fatal: true }).decode(bytes);
+    return new TextDecoder(bom.encoding, { fatal: true }).decode(bytes);
   } catch (error) {
     if (error instanceof TypeError) return undefined;
     throw error;

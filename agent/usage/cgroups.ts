@@ -16,16 +16,16 @@ type Group = { dir: string; isUnified: boolean };
 
 /** Parses the cgroup mounts from the contents of /proc/self/mountinfo. */
 export function readHierarchies(mountinfo: string): Hierarchies {
-  const found = new Map<string, { at: string; root: string }>();
+  const hierarchies = new Map<string, { at: string; root: string }>();
   for (const line of mountinfo.split("\n")) {
     const [left = "", right = ""] = line.split(" - ");
     const [, , , root = "/", at = ""] = left.split(" ");
     const [type, , options = ""] = right.split(" ");
     const names = type === "cgroup2" ? [""] : type === "cgroup" ? options.split(",") : [];
-    // If a hierarchy is mounted several times, the first mount is the host's own.
-    for (const name of names) if (!found.has(name)) found.set(name, { at, root });
+    // If a hierarchy is mounted several times, keep the first mount, which is the host's own.
+    for (const name of names) if (!hierarchies.has(name)) hierarchies.set(name, { at, root });
   }
-  return found;
+  return hierarchies;
 }
 
 /** Returns a process's cgroup directory for one controller. `groups` is the content of /proc/<pid>/cgroup. */
@@ -35,16 +35,16 @@ export function groupOf(
   controller: string,
 ): Group | undefined {
   const lines = groups.split("\n").map((line) => line.split(/:(.*?):(.*)/));
-  const own = hierarchies.has(controller)
+  const v1Line = hierarchies.has(controller)
     ? lines.find(([, names = ""]) => names.split(",").includes(controller))
     : undefined;
-  const line = own ?? lines.find(([number, names]) => number === "0" && names === "");
-  const hierarchy = hierarchies.get(own ? controller : "");
+  const line = v1Line ?? lines.find(([number, names]) => number === "0" && names === "");
+  const hierarchy = hierarchies.get(v1Line ? controller : "");
   if (!line || !hierarchy) return undefined;
   const [, , path = "/"] = line;
   const { at, root } = hierarchy;
-  const below = root !== "/" && path.startsWith(root) ? path.slice(root.length) : path;
-  return { dir: join(at, below), isUnified: !own };
+  const relativePath = root !== "/" && path.startsWith(root) ? path.slice(root.length) : path;
+  return { dir: join(at, relativePath), isUnified: !v1Line };
 }
 
 /**
@@ -129,14 +129,14 @@ function diskBytesOf(group: Group | undefined): number | undefined {
 
 /**
  * Sums the bytes read and written in a cgroup v1 or v2 I/O statistics file.
- * @param isMade returns true if the device `<major>:<minor>` is built on other disks (LVM, RAID, encryption). Such
+ * @param isStacked returns true if the device `<major>:<minor>` is built on other disks (LVM, RAID, encryption). Such
  * devices are skipped, because their bytes would be counted twice.
  */
-export function bytesOfDisks(text: string, isMade: (device: string) => boolean): number {
-  const counted = text.matchAll(/(\d+:\d+) (?:rbytes=(\d+) wbytes=(\d+)|(?:Read|Write) (\d+))/g);
+export function bytesOfDisks(text: string, isStacked: (device: string) => boolean): number {
+  const matches = text.matchAll(/(\d+:\d+) (?:rbytes=(\d+) wbytes=(\d+)|(?:Read|Write) (\d+))/g);
   return sum(
-    [...counted].map(([, device = "", read = 0, written = 0, either = 0]) =>
-      isMade(device) ? 0 : Number(read) + Number(written) + Number(either),
+    [...matches].map(([, device = "", read = 0, written = 0, v1Bytes = 0]) =>
+      isStacked(device) ? 0 : Number(read) + Number(written) + Number(v1Bytes),
     ),
   );
 }
@@ -145,7 +145,7 @@ function isStackedDevice(device: string): boolean {
   try {
     return readdirSync(`/sys/dev/block/${device}/slaves`).length > 0;
   } catch (error) {
-    return orNothing(error) ?? false;
+    return ignoreIoError(error) ?? false;
   }
 }
 
@@ -157,7 +157,7 @@ function ownNetworkBytes(pid: number): number | undefined {
   try {
     if (statSync(`/proc/${pid}/ns/net`).ino === statSync("/proc/self/ns/net").ino) return undefined;
   } catch (error) {
-    return orNothing(error);
+    return ignoreIoError(error);
   }
   const text = read(`/proc/${pid}/net/dev`);
   return text === undefined ? undefined : sum(interfaceBytes(text).values());
@@ -168,11 +168,11 @@ export function read(path: string): string | undefined {
   try {
     return readFileSync(path, "utf8");
   } catch (error) {
-    return orNothing(error);
+    return ignoreIoError(error);
   }
 }
 
-function orNothing(error: unknown): undefined {
+function ignoreIoError(error: unknown): undefined {
   if (error instanceof Error && "code" in error) return undefined;
   throw error;
 }

@@ -13,20 +13,21 @@ export type Counters = {
 
 /** Returns the number from a `name 123` line, as in /proc/meminfo and the kernel's `*.stat` files. */
 export function fieldOf(text: string, name: string): number | undefined {
-  const found = new RegExp(`^${name}:?\\s+(\\d+)`, "m").exec(text)?.[1];
-  return found === undefined ? undefined : Number(found);
+  const digits = new RegExp(`^${name}:?\\s+(\\d+)`, "m").exec(text)?.[1];
+  return digits === undefined ? undefined : Number(digits);
 }
 
 /** Parses /proc/net/dev into received plus sent bytes per interface, excluding the loopback interface. */
 export function interfaceBytes(text: string): Map<string, number> {
-  const found = new Map<string, number>();
+  const bytesByInterface = new Map<string, number>();
   for (const line of text.split("\n").slice(2)) {
     const [name = "", numbers = ""] = line.split(/:(.*)/);
     const fields = numbers.trim().split(/\s+/);
     const label = name.trim();
-    if (label !== "" && label !== "lo") found.set(label, Number(fields[0]) + Number(fields[8]));
+    if (label !== "" && label !== "lo")
+      bytesByInterface.set(label, Number(fields[0]) + Number(fields[8]));
   }
-  return found;
+  return bytesByInterface;
 }
 
 export function sum(numbers: Iterable<number>): number {

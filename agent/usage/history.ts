@@ -16,7 +16,7 @@ const TASKS_MAX = 300;
 const FILE_NAME = /^use-(\d+)$/;
 const HOST = "host";
 
-type Numbers = Omit<UsagePoint, "atMs">;
+type UsageValues = Omit<UsagePoint, "atMs">;
 /**
  * One sample, stored as one line of a history file. `of` maps "host" or a task ID to its values in the order of
  * `FIELDS`. Unknown values are null.
@@ -25,7 +25,7 @@ type Line = { atMs: number; of: Record<string, (number | null)[]> };
 const FIELDS = ["cpus", "memoryBytes", "diskBytesPerS", "networkBytesPerS"] as const;
 
 export type UsageHistory = {
-  add(atMs: number, host: Numbers | undefined, tasks: ReadonlyMap<string, Numbers>): void;
+  add(atMs: number, host: UsageValues | undefined, tasks: ReadonlyMap<string, UsageValues>): void;
   /** Returns the history of a task, or of the host if `taskId` is undefined, oldest first. */
   of(taskId: string | undefined, nowMs: number): UsagePoint[];
   flush(): void;
@@ -33,26 +33,27 @@ export type UsageHistory = {
 };
 
 export function openUsageHistory(dir: string): UsageHistory {
-  let waiting: string[] = [];
+  let buffered: string[] = [];
   let flushedAtMs: number | undefined;
-  const span = (atMs: number) => Math.floor(atMs / HISTORY_MS);
-  const pathOf = (number: number) => join(dir, `use-${number}`);
-  const removeFiles = (isOld: (number: number) => boolean) => {
+  const fileNumberAt = (atMs: number) => Math.floor(atMs / HISTORY_MS);
+  const pathOf = (fileNumber: number) => join(dir, `use-${fileNumber}`);
+  const removeFiles = (isOld: (fileNumber: number) => boolean) => {
     for (const name of readdirSync(dir)) {
-      const number = FILE_NAME.exec(name)?.[1];
-      if (number !== undefined && isOld(Number(number))) rmSync(join(dir, name), { force: true });
+      const fileNumber = FILE_NAME.exec(name)?.[1];
+      if (fileNumber !== undefined && isOld(Number(fileNumber)))
+        rmSync(join(dir, name), { force: true });
     }
   };
 
   const flush = () => {
-    const lines = Map.groupBy(waiting, (line) => span((JSON.parse(line) as Line).atMs));
-    waiting = [];
+    const lines = Map.groupBy(buffered, (line) => fileNumberAt((JSON.parse(line) as Line).atMs));
+    buffered = [];
     try {
       mkdirSync(dir, { recursive: true, mode: 0o700 });
-      for (const [number, those] of lines) {
-        appendFileSync(pathOf(number), `${those.join("\n")}\n`, { mode: 0o600 });
+      for (const [fileNumber, fileLines] of lines) {
+        appendFileSync(pathOf(fileNumber), `${fileLines.join("\n")}\n`, { mode: 0o600 });
         // Remove expired files, and also files dated in the future, which were written while the clock was wrong.
-        removeFiles((other) => other < number - 1 || other > number + 1);
+        removeFiles((other) => other < fileNumber - 1 || other > fileNumber + 1);
       }
     } catch (error) {
       // Ignore disk errors; a full disk is reported elsewhere.
@@ -63,39 +64,39 @@ export function openUsageHistory(dir: string): UsageHistory {
   return {
     add: (atMs, host, tasks) => {
       const of: Line["of"] = host ? { [HOST]: pack(host) } : {};
-      for (const [id, numbers] of [...tasks].slice(0, TASKS_MAX)) of[id] = pack(numbers);
-      waiting.push(JSON.stringify({ atMs, of } satisfies Line));
+      for (const [id, usage] of [...tasks].slice(0, TASKS_MAX)) of[id] = pack(usage);
+      buffered.push(JSON.stringify({ atMs, of } satisfies Line));
       flushedAtMs ??= atMs;
       if (Math.abs(atMs - flushedAtMs) < FLUSH_MS) return;
       flushedAtMs = atMs;
       flush();
     },
     of: (taskId = HOST, nowMs) => {
-      const written = [span(nowMs) - 1, span(nowMs)].flatMap((number) =>
-        (read(pathOf(number)) ?? "").split("\n"),
+      const written = [fileNumberAt(nowMs) - 1, fileNumberAt(nowMs)].flatMap((fileNumber) =>
+        (read(pathOf(fileNumber)) ?? "").split("\n"),
       );
       return (
-        [...written, ...waiting]
+        [...written, ...buffered]
           .filter((line) => line.includes(`"${taskId}"`))
           .flatMap((line) => pointOf(line, taskId))
           .filter(({ atMs }) => atMs > nowMs - HISTORY_MS && atMs <= nowMs)
           // Samples can be out of order if the clock was set back.
-          .toSorted((one, other) => one.atMs - other.atMs)
+          .toSorted((a, b) => a.atMs - b.atMs)
           .slice(-USAGE_POINTS_MAX)
       );
     },
     flush,
     forget: () => {
-      waiting = [];
+      buffered = [];
       // The directory is missing if nothing was ever written.
       if (statSync(dir, { throwIfNoEntry: false })?.isDirectory()) removeFiles(() => true);
     },
   };
 }
 
-function pack(numbers: Numbers): (number | null)[] {
+function pack(usage: UsageValues): (number | null)[] {
   return FIELDS.map((name) => {
-    const value = numbers[name];
+    const value = usage[name];
     return value === undefined ? null : Number(value.toFixed(name === "cpus" ? 3 : 0));
   });
 }

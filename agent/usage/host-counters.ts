@@ -36,12 +36,12 @@ export function busySeconds(stat: string): number | undefined {
 /** Sums the I/O of physical disks only. Partitions, LVM and RAID devices would count the same bytes twice. */
 export function diskBytesOf(
   diskstats: string,
-  isReal: (name: string) => boolean,
+  isPhysical: (name: string) => boolean,
 ): number | undefined {
   const disks = diskstats
     .split("\n")
     .map((line) => line.trim().split(/\s+/))
-    .filter(([, , name = ""]) => name !== "" && isReal(name))
+    .filter(([, , name = ""]) => name !== "" && isPhysical(name))
     .map(([, , , , , sectorsRead, , , , sectorsWritten]) =>
       sum([Number(sectorsRead), Number(sectorsWritten)]),
     );
@@ -54,16 +54,16 @@ export function diskBytesOf(
  */
 function uplinkBytes(netDev: string): number | undefined {
   const all = [...interfaceBytes(netDev)];
-  const cards = all.filter(([name]) => hasDevice("/sys/class/net")(name));
-  const out =
-    cards.length > 0
-      ? cards
+  const physical = all.filter(([name]) => hasDevice("/sys/class/net")(name));
+  const uplinks =
+    physical.length > 0
+      ? physical
       : all.filter(
           ([name]) =>
             ["bridge", "master"].every((kind) => !existsSync(`/sys/class/net/${name}/${kind}`)) &&
             existsSync(`/sys/class/net/${name}`),
         );
-  return out.length === 0 ? undefined : sum(out.map(([, bytes]) => bytes));
+  return uplinks.length === 0 ? undefined : sum(uplinks.map(([, bytes]) => bytes));
 }
 
 function hasDevice(dir: string): (name: string) => boolean {

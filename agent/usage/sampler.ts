@@ -13,12 +13,12 @@ import { openUsageHistory } from "./history.ts";
 
 const PERIOD_MS = 120_000;
 /** The first sample is taken early, so that a newly installed host soon has a chart. */
-const FIRST_MS = 15_000;
+const FIRST_SAMPLE_MS = 15_000;
 /**
  * Current usage is computed from two counter readings. These are the minimum and maximum time between those readings.
  */
-const NOW_MS_MIN = 1_000;
-const NOW_MS_MAX = 20_000;
+const READING_GAP_MS_MIN = 1_000;
+const READING_GAP_MS_MAX = 20_000;
 
 /** A task's running container. */
 export type RunningContainer = { taskId: string; id: string; pid: number };
@@ -27,7 +27,7 @@ export type SamplerDeps = {
   dir: string;
   running(): Iterable<RunningContainer>;
   host(): Counters | undefined;
-  container(one: RunningContainer): Counters | undefined;
+  container(container: RunningContainer): Counters | undefined;
   /** Returns the size and free space of the disk that holds the engine's data. */
   space(): Space | undefined;
   nowMs(): number;
@@ -37,10 +37,10 @@ export type SamplerDeps = {
 };
 export type Sampler = {
   /**
-   * Returns the current resource usage. If `past` is "host" or a task ID, the usage history of that host or task is
-   * included.
+   * Returns the current resource usage. If `historyOf` is "host" or a task ID, the result also includes the usage
+   * history of that host or task.
    */
-  use(past?: string): Promise<LocalUsage>;
+  use(historyOf?: string): Promise<LocalUsage>;
   /** Adds one sample to the history. */
   sample(): void;
   /** Deletes the history. Called when the node leaves its cluster. */
@@ -55,65 +55,71 @@ type Reading = {
   containers: Map<string, { taskId: string; counters: Counters }>;
 };
 
-export function startSampler(ports: SamplerDeps): Sampler {
-  const past = openUsageHistory(ports.dir);
-  let sampled = readAll(ports);
-  let looked: Reading | undefined;
-  let answer: Promise<LocalUsage> | undefined;
+export function startSampler(deps: SamplerDeps): Sampler {
+  const history = openUsageHistory(deps.dir);
+  let lastSample = readAll(deps);
+  let lastReading: Reading | undefined;
+  let inFlight: Promise<LocalUsage> | undefined;
 
   const sample = () => {
-    const reading = readAll(ports);
-    const { host, tasks } = between(sampled, reading);
-    sampled = reading;
-    past.add(ports.nowMs(), host, new Map(tasks.map(({ taskId, ...use }) => [taskId, use])));
+    const reading = readAll(deps);
+    const { host, tasks } = computeUsage(lastSample, reading);
+    lastSample = reading;
+    history.add(deps.nowMs(), host, new Map(tasks.map(({ taskId, ...usage }) => [taskId, usage])));
   };
-  const look = async (): Promise<LocalUsage> => {
-    const age = looked ? ports.steadyMs() - looked.steadyMs : Infinity;
-    if (!looked || age > NOW_MS_MAX) looked = readAll(ports);
-    if (age < NOW_MS_MIN || age > NOW_MS_MAX) await ports.sleep(NOW_MS_MIN);
-    const reading = readAll(ports);
-    const { host, tasks } = between(looked, reading);
-    looked = reading;
-    const space = ports.space();
+  const measure = async (): Promise<LocalUsage> => {
+    const age = lastReading ? deps.steadyMs() - lastReading.steadyMs : Infinity;
+    if (!lastReading || age > READING_GAP_MS_MAX) lastReading = readAll(deps);
+    if (age < READING_GAP_MS_MIN || age > READING_GAP_MS_MAX) await deps.sleep(READING_GAP_MS_MIN);
+    const reading = readAll(deps);
+    const { host, tasks } = computeUsage(lastReading, reading);
+    lastReading = reading;
+    const space = deps.space();
     return { ...(host ? { host: { ...host, ...(space ? { space } : {}) } } : {}), tasks };
   };
-  const first = setTimeout(sample, FIRST_MS);
+  const first = setTimeout(sample, FIRST_SAMPLE_MS);
   const timer = setInterval(sample, PERIOD_MS);
 
   return {
-    use: async (of) => {
-      answer ??= look().finally(() => {
-        answer = undefined;
+    use: async (historyOf) => {
+      inFlight ??= measure().finally(() => {
+        inFlight = undefined;
       });
-      const now = await answer;
-      if (of === undefined) return now;
-      return { ...now, past: past.of(of === "host" ? undefined : of, ports.nowMs()) };
+      const current = await inFlight;
+      if (historyOf === undefined) return current;
+      return {
+        ...current,
+        past: history.of(historyOf === "host" ? undefined : historyOf, deps.nowMs()),
+      };
     },
     sample,
-    forget: past.forget,
+    forget: history.forget,
     stop: () => {
       clearTimeout(first);
       clearInterval(timer);
-      past.flush();
+      history.flush();
     },
   };
 }
 
-function readAll(ports: SamplerDeps): Reading {
+function readAll(deps: SamplerDeps): Reading {
   const containers: Reading["containers"] = new Map();
-  for (const one of ports.running()) {
-    const counters = ports.container(one);
-    if (counters) containers.set(one.id, { taskId: one.taskId, counters });
+  for (const container of deps.running()) {
+    const counters = deps.container(container);
+    if (counters) containers.set(container.id, { taskId: container.taskId, counters });
   }
-  return { steadyMs: ports.steadyMs(), host: ports.host(), containers };
+  return { steadyMs: deps.steadyMs(), host: deps.host(), containers };
 }
 
-function between(before: Reading, after: Reading): { host?: ResourceUsage; tasks: TaskUsage[] } {
+function computeUsage(
+  before: Reading,
+  after: Reading,
+): { host?: ResourceUsage; tasks: TaskUsage[] } {
   const seconds = (after.steadyMs - before.steadyMs) / 1_000;
   const host = usageBetween(before.host, after.host, seconds);
   const tasks = [...after.containers].flatMap(([id, { taskId, counters }]) => {
-    const use = usageBetween(before.containers.get(id)?.counters, counters, seconds);
-    return use ? [{ taskId, ...use }] : [];
+    const usage = usageBetween(before.containers.get(id)?.counters, counters, seconds);
+    return usage ? [{ taskId, ...usage }] : [];
   });
   return { ...(host ? { host } : {}), tasks };
 }

@@ -22,30 +22,31 @@ const LF = 0x0a;
 /** Begins each record of application/json-seq (RFC 7464). */
 const RECORD_SEPARATOR = 0x1e;
 
-type Ports = Pick<ApiDeps, "logs">;
+type Deps = Pick<ApiDeps, "logs">;
 
 /** Returns true if a non-admin user may see this container of the local engine. */
 export function isVisibleContainer(
-  ports: Ports,
+  deps: Deps,
   { stacks }: Caller,
   names: readonly string[],
   labels: Labels,
 ): boolean {
-  // Check the container's name as well as its labels. Labels alone prove nothing: an image made from a task's container
-  // with `docker commit` passes the task labels on to any container.
+  // Check the container's name as well as its labels. Labels alone prove nothing: `docker commit` copies a task's
+  // labels into an image, and every container of that image inherits them.
   const name = labels[TASK_NAME_LABEL];
   const isTask = labels[TASK_ID_LABEL] !== undefined && name !== undefined;
-  if (!isTask || !names.some((one) => one === name || one === `/${name}`)) return false;
-  return !stacks || isInStackScope((serviceLabelsOf(ports, labels) ?? labels)[STACK_LABEL], stacks);
+  if (!isTask || !names.some((candidate) => candidate === name || candidate === `/${name}`))
+    return false;
+  return !stacks || isInStackScope((serviceLabelsOf(deps, labels) ?? labels)[STACK_LABEL], stacks);
 }
 
 /**
  * Returns the labels of the container's service. Returns undefined on a worker, or if both the task and the service
  * have been removed.
  */
-function serviceLabelsOf(ports: Ports, labels: Labels): Labels | undefined {
+function serviceLabelsOf(deps: Deps, labels: Labels): Labels | undefined {
   try {
-    return ports.logs.readLocal((view) => {
+    return deps.logs.readLocal((view) => {
       const service = view.service(labels[SERVICE_ID_LABEL] ?? "");
       const task = view.task(labels[TASK_ID_LABEL] ?? "");
       return task?.serviceLabels ?? (service && (service.spec.Labels ?? {}));
@@ -71,30 +72,30 @@ const containerEventSchema = z.looseObject({
 
 /** Returns the engine's event stream reduced to the events of containers that the caller may see. */
 export function visibleEngineEvents(
-  ports: Ports,
+  deps: Deps,
   caller: Caller,
   engine: EngineStream,
 ): EngineStream {
-  let rest: Buffer = Buffer.alloc(0);
+  let partialLine: Buffer = Buffer.alloc(0);
   const isVisible = (line: Buffer) => {
     const attributes = attributesOf(line);
     if (!attributes) return false;
-    return isVisibleContainer(ports, caller, [attributes["name"] ?? ""], attributes);
+    return isVisibleContainer(deps, caller, [attributes["name"] ?? ""], attributes);
   };
   const read: EngineStream["read"] = async (idleMs) => {
     for (;;) {
-      const piece = await engine.read(idleMs);
-      if (!piece) return undefined;
-      rest = Buffer.concat([rest, piece]);
-      const kept: Buffer[] = [];
-      for (let end = rest.indexOf(LF); end !== -1; end = rest.indexOf(LF)) {
-        const line = rest.subarray(0, end + 1);
-        rest = rest.subarray(end + 1);
-        if (isVisible(line)) kept.push(line);
+      const chunk = await engine.read(idleMs);
+      if (!chunk) return undefined;
+      partialLine = Buffer.concat([partialLine, chunk]);
+      const visibleLines: Buffer[] = [];
+      for (let end = partialLine.indexOf(LF); end !== -1; end = partialLine.indexOf(LF)) {
+        const line = partialLine.subarray(0, end + 1);
+        partialLine = partialLine.subarray(end + 1);
+        if (isVisible(line)) visibleLines.push(line);
       }
       // Drop an oversized line. Its remainder arrives later and is dropped too, because it is not valid JSON.
-      if (rest.length > EVENT_BYTES_MAX) rest = Buffer.alloc(0);
-      if (kept.length > 0) return Buffer.concat(kept);
+      if (partialLine.length > EVENT_BYTES_MAX) partialLine = Buffer.alloc(0);
+      if (visibleLines.length > 0) return Buffer.concat(visibleLines);
     }
   };
   return { ...engine, read };

@@ -55,72 +55,74 @@ export type EnforcerDeps = {
 
 /**
  * Returns a function that builds the proxy configuration for one user. That configuration enforces the user's role. If
- * `ports` is omitted, only admins can access containers.
+ * `deps` is omitted, only admins can access containers.
  */
 export function createRoleEnforcer(
   upstreams: ProxyUpstreams,
   requiredRole: (request: RequestHead) => Promise<Access>,
-  ports?: EnforcerDeps,
+  deps?: EnforcerDeps,
 ): (caller: Caller) => ProxyUpstreams {
   /**
    * Maps each exec ID to the user who created it. Only that user may use the exec instance, because even read-only
    * users can see exec IDs.
    */
-  const execs = createRecent<string>(EXECS_MAX);
+  const execOwners = createRecent<string>(EXECS_MAX);
 
   /**
    * Forwards an authorized request. It addresses the container by ID, because the name that the user gave could also
    * match an unrelated local container.
    */
-  const pass = async (
+  const forward = async (
     found: FoundContainer | undefined,
     call: ContainerCall,
     [request, client, head, readBody]: Parameters<Choose>,
   ): Promise<ProxyRejection | Forwarding> => {
     const target = found ? targetOf({ ...call, ref: found.containerId }, request.target) : "";
-    const sent = found ? withTarget(head, target) : head;
-    const asked = found ? { ...request, target } : request;
-    const choice = (await upstreams.choose?.(asked, client, sent, readBody)) ?? "engine";
-    return typeof choice === "string" ? { upstream: choice, head: sent } : choice;
+    const forwardedHead = found ? withTarget(head, target) : head;
+    const forwardedRequest = found ? { ...request, target } : request;
+    const choice =
+      (await upstreams.choose?.(forwardedRequest, client, forwardedHead, readBody)) ?? "engine";
+    return typeof choice === "string" ? { upstream: choice, head: forwardedHead } : choice;
   };
 
-  const work = async (
+  const authorizeContainerCall = async (
     caller: Caller,
     call: ContainerCall,
     args: Parameters<Choose>,
-    isLook: boolean,
+    isReadOnly: boolean,
   ): Promise<ProxyRejection | Forwarding> => {
     const [request, client, , readBody] = args;
     if (call.kind === "exec") {
-      if (execs.get(call.ref) === JSON.stringify(caller)) return pass(undefined, call, args);
+      if (execOwners.get(call.ref) === JSON.stringify(caller))
+        return forward(undefined, call, args);
       return { status: 404, message: `No such exec instance: ${call.ref}` };
     }
-    const place = ports?.node.logs.readLocal((view) =>
-      findAccessibleContainer(view, call.ref, caller, isLook),
+    const lookup = deps?.node.logs.readLocal((view) =>
+      findAccessibleContainer(view, call.ref, caller, isReadOnly),
     );
-    if (!place) return noSuchContainer(call.ref);
-    if ("status" in place) return place;
+    if (!lookup) return noSuchContainer(call.ref);
+    if ("status" in lookup) return lookup;
     const isExec = call.rest === "/exec";
     if (isExec) {
-      const refusal = await rejectPrivilegedExec(caller, readBody);
-      if (refusal) return refusal;
+      const rejection = await rejectPrivilegedExec(caller, readBody);
+      if (rejection) return rejection;
     }
-    const entry = ports?.visits({ method: request.method, call, client }, place.found);
-    if (entry) ports?.node.writeEventLog(entry);
-    const way = await pass(place.found, call, args);
-    if (!isExec || "status" in way) return way;
+    const entry = deps?.visits({ method: request.method, call, client }, lookup.found);
+    if (entry) deps?.node.writeEventLog(entry);
+    const route = await forward(lookup.found, call, args);
+    if (!isExec || "status" in route) return route;
     return {
-      ...way,
+      ...route,
       watch: (upstream) => {
-        way.watch?.(upstream);
-        readExecId(upstream, (id) => execs.set(id, JSON.stringify(caller)));
+        route.watch?.(upstream);
+        readExecId(upstream, (id) => execOwners.set(id, JSON.stringify(caller)));
       },
     };
   };
 
   return (caller) => {
-    const named = { ...upstreams, callerOf: () => caller };
-    if (!isLimited(caller)) return named;
+    const withCaller = { ...upstreams, callerOf: () => caller };
+    if (!isLimited(caller)) return withCaller;
     const choose: Choose = async (...args) => {
       const [request] = args;
       if (isAmbiguous(request.target)) return AMBIGUOUS_PATH;
@@ -129,10 +131,10 @@ export function createRoleEnforcer(
       // Check HEAD like GET, because even the status code of a HEAD response reveals whether a container exists.
       const method = request.method === "HEAD" ? "GET" : request.method;
       const call = containerCall(method, request.target);
-      if (call) return work(caller, call, args, needed === "look");
+      if (call) return authorizeContainerCall(caller, call, args, needed === "look");
       return filteringUpstream(request);
     };
-    return { ...named, choose };
+    return { ...withCaller, choose };
   };
 }
 
@@ -187,19 +189,19 @@ function noSuchContainer(ref: string, hint?: string): ProxyRejection {
 
 /** Finds the container among the tasks that the caller can see. */
 function findAccessibleContainer(
-  all: ClusterView,
+  fullView: ClusterView,
   ref: string,
   caller: Caller,
-  isLook: boolean,
+  isReadOnly: boolean,
 ): { found: FoundContainer } | ProxyRejection {
-  const view = scopedView(all, caller.stacks);
-  const finding = findByName(view, ref) ?? findById(view, ref);
-  if (!finding || "hint" in finding) return noSuchContainer(ref, finding?.hint);
-  const task = view.task(finding.found.taskId);
+  const view = scopedView(fullView, caller.stacks);
+  const lookup = findByName(view, ref) ?? findById(view, ref);
+  if (!lookup || "hint" in lookup) return noSuchContainer(ref, lookup?.hint);
+  const task = view.task(lookup.found.taskId);
   if (!task) return noSuchContainer(ref);
-  const reach = isLook ? undefined : findHostPrivilege(all, task.spec);
-  if (reach === undefined) return finding;
-  return forbid(caller, `entering a container with host access (${reach})`, "all");
+  const hostPrivilege = isReadOnly ? undefined : findHostPrivilege(fullView, task.spec);
+  if (hostPrivilege === undefined) return lookup;
+  return forbid(caller, `entering a container with host access (${hostPrivilege})`, "all");
 }
 
 /** Rejects `docker exec --privileged`, which amounts to root on the host. */
@@ -214,15 +216,15 @@ async function rejectPrivilegedExec(
       message: "Cannot read the request: its body is too large or has no Content-Length",
     };
   }
-  let asked: unknown;
+  let execConfig: unknown;
   try {
-    asked = JSON.parse(body);
+    execConfig = JSON.parse(body);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
     return { status: 400, message: `invalid JSON: ${error.message}` };
   }
   // The engine matches field names case-insensitively, so check every spelling.
-  const isPrivileged = Object.entries(asked ?? {}).some(
+  const isPrivileged = Object.entries(execConfig ?? {}).some(
     ([name, value]) => name.toLowerCase() === "privileged" && Boolean(value),
   );
   return isPrivileged ? forbid(caller, "a privileged exec", "all") : undefined;

@@ -32,7 +32,7 @@ export type Scope = {
 export function reservedNameProblem({ view, stacks }: Scope, name: string): string | undefined {
   const [longest] = [...stackNames(view), ...stacks]
     .filter((stack) => name.toLowerCase().startsWith(`${stack.toLowerCase()}_`))
-    .toSorted((one, other) => other.length - one.length);
+    .toSorted((a, b) => b.length - a.length);
   if (longest === undefined || stacks.includes(longest)) return undefined;
   return `the name ${name} is reserved for another stack; choose a different name`;
 }
@@ -50,20 +50,22 @@ function stackNames(view: ClusterView): Set<string> {
 }
 
 /**
- * Returns an error message if the service uses an object outside the user's stacks. For a rollback, `kept` is the
- * service's current spec, and the objects that it already uses are allowed.
+ * Returns an error message if the service uses an object outside the user's stacks. `currentSpec` is given only for a
+ * rollback, and the objects that it already uses are allowed.
  */
 export function foreignUseProblem(
   scope: Scope,
   spec: ServiceSpec,
-  kept?: ServiceSpec,
+  currentSpec?: ServiceSpec,
 ): string | undefined {
   const { view, stacks, actions } = scope;
-  const keptIds = new Set(kept ? referencesOf(kept).map(({ id }) => id) : []);
+  const currentIds = new Set(currentSpec ? referencesOf(currentSpec).map(({ id }) => id) : []);
   for (const { kind, id } of referencesOf(spec)) {
-    if (keptIds.has(id)) continue;
-    const made = actions.find((one) => one.type === "create" && one.object.id === id);
-    const used = (made?.type === "create" ? made.object : view[kind](id)) as
+    if (currentIds.has(id)) continue;
+    const createAction = actions.find(
+      (action) => action.type === "create" && action.object.id === id,
+    );
+    const used = (createAction?.type === "create" ? createAction.object : view[kind](id)) as
       | { spec: { Name: string; Labels?: Labels } }
       | undefined;
     const stack = used?.spec.Labels?.[STACK_LABEL];
@@ -71,7 +73,7 @@ export function foreignUseProblem(
     if (isInStackScope(stack, stacks) || (kind === "network" && stack === undefined)) continue;
     return `the service uses ${kind} ${used?.spec.Name ?? id}, which is not in your stacks`;
   }
-  return dependencyProblem(scope, spec, kept) ?? volumeProblem(scope, spec, kept);
+  return dependencyProblem(scope, spec, currentSpec) ?? volumeProblem(scope, spec, currentSpec);
 }
 
 function referencesOf(spec: ServiceSpec) {
@@ -86,12 +88,12 @@ function referencesOf(spec: ServiceSpec) {
  * Returns an error message if the service depends on a service outside the user's stacks. This is forbidden because a
  * task that waits for a dependency shows that dependency's state and errors in its status.
  */
-function dependencyProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec) {
+function dependencyProblem(scope: Scope, spec: ServiceSpec, currentSpec?: ServiceSpec) {
   const { view, stacks } = scope;
-  const current = kept ?? view.serviceByName(spec.Name)?.spec;
-  const known = dependenciesOf(current?.Labels).map(({ serviceName }) => serviceName);
+  const current = currentSpec ?? view.serviceByName(spec.Name)?.spec;
+  const currentDependencies = dependenciesOf(current?.Labels).map(({ serviceName }) => serviceName);
   const foreign = dependenciesOf(spec.Labels).find(({ serviceName }) => {
-    if (known.includes(serviceName)) return false;
+    if (currentDependencies.includes(serviceName)) return false;
     const other = view.serviceByName(serviceName);
     return other
       ? !isInStackScope(other.spec.Labels?.[STACK_LABEL], stacks)
@@ -119,26 +121,30 @@ function volumeMountsOf({ ContainerSpec: { Mounts = [] } }: TaskSpec): VolumeMou
   });
 }
 
-function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): string | undefined {
+function volumeProblem(
+  scope: Scope,
+  spec: ServiceSpec,
+  currentSpec?: ServiceSpec,
+): string | undefined {
   const { view, stacks } = scope;
   const mounts = volumeMountsOf(spec.TaskTemplate);
   if (mounts.length === 0) return undefined;
   // Collect the mounts that are allowed without further checks:
   // - Mounts that one of the user's services already has. These were checked earlier or added by an administrator.
   //   Volume names with templates are excluded, because they can expand differently in another service.
-  // - For a rollback, every mount of the current spec (`kept`).
-  const granted = new Set([
+  // - For a rollback, every mount of the current spec.
+  const allowedMounts = new Set([
     ...view
       .services()
-      .filter((one) => isInStackScope(one.spec.Labels?.[STACK_LABEL], stacks))
-      .filter((one) => findHostPrivilege(view, one.spec.TaskTemplate) === undefined)
-      .flatMap((one) => volumeMountsOf(one.spec.TaskTemplate))
+      .filter((service) => isInStackScope(service.spec.Labels?.[STACK_LABEL], stacks))
+      .filter((service) => findHostPrivilege(view, service.spec.TaskTemplate) === undefined)
+      .flatMap((service) => volumeMountsOf(service.spec.TaskTemplate))
       .filter(({ name }) => !name.includes("{{"))
       .map(({ key }) => key),
-    ...(kept ? volumeMountsOf(kept.TaskTemplate).map(({ key }) => key) : []),
+    ...(currentSpec ? volumeMountsOf(currentSpec.TaskTemplate).map(({ key }) => key) : []),
   ]);
   for (const mount of mounts) {
-    const problem = granted.has(mount.key) ? undefined : newVolumeProblem(scope, mount);
+    const problem = allowedMounts.has(mount.key) ? undefined : newVolumeProblem(scope, mount);
     if (problem !== undefined) return problem;
   }
   return undefined;
@@ -146,15 +152,15 @@ function volumeProblem(scope: Scope, spec: ServiceSpec, kept?: ServiceSpec): str
 
 function newVolumeProblem(scope: Scope, { name, stack }: VolumeMount): string | undefined {
   const { view, stacks } = scope;
-  const fixed = fixedPart(name);
-  const isTemplate = fixed !== name;
+  const literalPrefix = literalPrefixOf(name);
+  const isTemplate = literalPrefix !== name;
   const isForeign = foreignVolumes(scope).some(
-    (other) => other === name || (isTemplate && other.startsWith(fixed)),
+    (other) => other === name || (isTemplate && other.startsWith(literalPrefix)),
   );
   if (isForeign) return `volume ${name} is used by a service outside your stacks`;
   const mayExpandInto = (other: string) =>
-    isTemplate && !stacks.includes(other) && `${other}_`.startsWith(fixed);
-  if (reservedNameProblem(scope, fixed) || [...stackNames(view)].some(mayExpandInto)) {
+    isTemplate && !stacks.includes(other) && `${other}_`.startsWith(literalPrefix);
+  if (reservedNameProblem(scope, literalPrefix) || [...stackNames(view)].some(mayExpandInto)) {
     return `the volume name ${name} is reserved for another stack; choose a different name`;
   }
   // Require the mount to carry the label of one of the user's stacks. A volume outlives its stack, and the node uses
@@ -164,13 +170,13 @@ function newVolumeProblem(scope: Scope, { name, stack }: VolumeMount): string | 
   }
   // Require the stack's name as a prefix. Otherwise the user could mount a manually created volume, which has no stack
   // label to protect it.
-  return fixed.startsWith(`${stack}_`)
+  return literalPrefix.startsWith(`${stack}_`)
     ? undefined
     : `a new volume of stack ${stack} needs a name that starts with ${stack}_, not ${name}`;
 }
 
 /** Returns the part of a volume name before its first template expression. */
-function fixedPart(name: string): string {
+function literalPrefixOf(name: string): string {
   return name.split("{{")[0] ?? "";
 }
 

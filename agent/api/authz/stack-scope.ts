@@ -40,33 +40,34 @@ export function scopedView(
   stacks: Caller["stacks"] = currentCaller()?.stacks,
 ): ClusterView {
   if (!stacks) return view;
-  const only =
-    <T>(isOwn: (object: T) => boolean) =>
+  const keepIf =
+    <T>(isInScope: (object: T) => boolean) =>
     (object: T | undefined) =>
-      object !== undefined && isOwn(object) ? object : undefined;
-  const isOwn = ({ spec }: { spec: { Labels?: Labels } }) =>
+      object !== undefined && isInScope(object) ? object : undefined;
+  const isInScope = ({ spec }: { spec: { Labels?: Labels } }) =>
     isInStackScope(spec.Labels?.[STACK_LABEL], stacks);
-  const isTask = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
-  const isNetwork = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
-  const own = <T extends Parameters<typeof isOwn>[0]>(object?: T) => only<T>(isOwn)(object);
+  const isTaskVisible = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
+  const isNetworkVisible = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
+  const ifInScope = <T extends Parameters<typeof isInScope>[0]>(object?: T) =>
+    keepIf<T>(isInScope)(object);
   return {
     ...view,
-    service: (id) => own(view.service(id)),
-    serviceByName: (name) => own(view.serviceByName(name)),
-    services: () => view.services().filter(isOwn),
-    task: (id) => only(isTask)(view.task(id)),
-    tasks: () => view.tasks().filter(isTask),
-    tasksByService: (id) => view.tasksByService(id).filter(isTask),
-    tasksByNode: (id) => view.tasksByNode(id).filter(isTask),
-    network: (id) => only(isNetwork)(view.network(id)),
-    networkByName: (name) => only(isNetwork)(view.networkByName(name)),
-    networks: () => view.networks().filter(isNetwork),
-    secret: (id) => own(view.secret(id)),
-    secretByName: (name) => own(view.secretByName(name)),
-    secrets: () => view.secrets().filter(isOwn),
-    config: (id) => own(view.config(id)),
-    configByName: (name) => own(view.configByName(name)),
-    configs: () => view.configs().filter(isOwn),
+    service: (id) => ifInScope(view.service(id)),
+    serviceByName: (name) => ifInScope(view.serviceByName(name)),
+    services: () => view.services().filter(isInScope),
+    task: (id) => keepIf(isTaskVisible)(view.task(id)),
+    tasks: () => view.tasks().filter(isTaskVisible),
+    tasksByService: (id) => view.tasksByService(id).filter(isTaskVisible),
+    tasksByNode: (id) => view.tasksByNode(id).filter(isTaskVisible),
+    network: (id) => keepIf(isNetworkVisible)(view.network(id)),
+    networkByName: (name) => keepIf(isNetworkVisible)(view.networkByName(name)),
+    networks: () => view.networks().filter(isNetworkVisible),
+    secret: (id) => ifInScope(view.secret(id)),
+    secretByName: (name) => ifInScope(view.secretByName(name)),
+    secrets: () => view.secrets().filter(isInScope),
+    config: (id) => ifInScope(view.config(id)),
+    configByName: (name) => ifInScope(view.configByName(name)),
+    configs: () => view.configs().filter(isInScope),
   };
 }
 
@@ -87,8 +88,8 @@ export function findScopedTask(view: ClusterView, ref: string): Task {
 }
 
 /**
- * Returns true if the caller may see this event log entry. Some entries record no stack. Once their service is removed,
- * they are hidden from users who are restricted to certain stacks.
+ * Returns true if the caller may see this event log entry. If an entry records no stack, the stack of its service is
+ * used. Once that service is removed, users who are restricted to certain stacks no longer see the entry.
  */
 export function isEntryInScope(view: ClusterView, entry: EventLogEntry): boolean {
   const { type, id, name, stack } = entry;

@@ -47,13 +47,13 @@ const OPERATOR_FIELDS =
   /^(?:Mode\.(?:Replicated\.Replicas|ReplicatedJob\.(?:MaxConcurrent|TotalCompletions))|TaskTemplate\.(?:ForceUpdate|ContainerSpec\.PullOptions(?:\..*)?))$/;
 
 /** The fields that all cluster objects share. */
-type Named = { spec?: { Name?: string; Labels?: Labels } };
+type ClusterObject = { spec?: { Name?: string; Labels?: Labels } };
 type Step = {
   type: StoreAction["type"];
   table: TableName;
   name: string;
-  before: Named | undefined;
-  after: Named | undefined;
+  before: ClusterObject | undefined;
+  after: ClusterObject | undefined;
   /** The existing service and its new spec. Present only if this change creates or updates a service. */
   service?: { before?: Service; spec: ServiceSpec };
 };
@@ -71,7 +71,7 @@ export function authorizeActions(
   const scope = caller.stacks && { view, actions, stacks: caller.stacks };
   for (const step of actions.map((action) => stepOf(view, action))) {
     const { type, table, name, service } = step;
-    const kind = service ? kindOf(service) : "change";
+    const kind = service ? classifyUpdate(service) : "change";
     const action = `${kind === "rollback" ? "rolling back" : ACTION_VERBS[type]} ${table} ${name}`;
     const requireRole = (needed: Access, detail = "") => {
       if (isAtLeast(caller.access, needed)) return;
@@ -80,30 +80,34 @@ export function authorizeActions(
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
     // For a rollback, check only the settings that differ from the current spec, which has already been authorized.
-    const kept = kind === "rollback" ? service?.before?.spec : undefined;
-    const checked = kind === "scale" ? undefined : service?.spec;
+    const currentSpec = kind === "rollback" ? service?.before?.spec : undefined;
+    const specToCheck = kind === "scale" ? undefined : service?.spec;
     const problem =
-      scope && (ownerProblem(scope, step) ?? (checked && foreignUseProblem(scope, checked, kept)));
+      scope &&
+      (ownerProblem(scope, step) ??
+        (specToCheck && foreignUseProblem(scope, specToCheck, currentSpec)));
     if (problem !== undefined) {
       throw new ClusterError(
         "forbidden",
         scopeDeniedMessage(caller, `cannot ${type} ${table} ${name}: ${problem}`),
       );
     }
-    const reach =
-      checked &&
+    const hostPrivilege =
+      specToCheck &&
       findHostPrivilege(
         view,
-        kept ? addedTo(kept.TaskTemplate, checked.TaskTemplate) : checked.TaskTemplate,
+        currentSpec
+          ? addedSettings(currentSpec.TaskTemplate, specToCheck.TaskTemplate)
+          : specToCheck.TaskTemplate,
       );
-    if (reach) requireRole("all", ` with host access (${reach})`);
+    if (hostPrivilege) requireRole("all", ` with host access (${hostPrivilege})`);
   }
 }
 
 function stepOf(view: ClusterView, action: StoreAction): Step {
   if (action.type === "create") {
     const { type, table, object } = action;
-    const after: Named = object as Named;
+    const after: ClusterObject = object as ClusterObject;
     const service = action.table === "service" ? { service: { spec: action.object.spec } } : {};
     return {
       type,
@@ -120,13 +124,14 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   const name = before?.spec?.Name ?? id;
   const step = { type, table, name, before, after: before };
   if (type !== "update") return step;
-  const after: Named | undefined = "spec" in action.set ? (action.set as Named) : before;
-  const known = action.table === "service" ? view.service(id) : undefined;
-  if (action.table !== "service" || !known) return { ...step, after };
-  return { ...step, after, service: { before: known, spec: action.set.spec ?? known.spec } };
+  const after: ClusterObject | undefined =
+    "spec" in action.set ? (action.set as ClusterObject) : before;
+  const existing = action.table === "service" ? view.service(id) : undefined;
+  if (action.table !== "service" || !existing) return { ...step, after };
+  return { ...step, after, service: { before: existing, spec: action.set.spec ?? existing.spec } };
 }
 
-function objectOf(view: ClusterView, table: TableName, id: string): Named | undefined {
+function objectOf(view: ClusterView, table: TableName, id: string): ClusterObject | undefined {
   if (table === "service" || table === "network" || table === "secret" || table === "config") {
     return view[table](id);
   }
@@ -137,7 +142,10 @@ function objectOf(view: ClusterView, table: TableName, id: string): Named | unde
  * Classifies a service update: `scale` only scales or restarts the service, `rollback` restores its previous spec, and
  * `change` is anything else. The operator role may do the first two.
  */
-function kindOf({ before, spec }: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
+function classifyUpdate({
+  before,
+  spec,
+}: NonNullable<Step["service"]>): "scale" | "rollback" | "change" {
   if (!before || before.spec === spec) return "change";
   if (changesOf(before.spec, spec).every(({ path }) => OPERATOR_FIELDS.test(path))) return "scale";
   const { previousSpec } = before;
@@ -157,39 +165,39 @@ function normalized(value: unknown, field = ""): unknown {
   if (Array.isArray(value)) {
     const items = value.map((item) => normalized(item));
     if (!UNORDERED.has(field)) return items;
-    return items.toSorted((one, other) => (JSON.stringify(one) < JSON.stringify(other) ? -1 : 1));
+    return items.toSorted((a, b) => (JSON.stringify(a) < JSON.stringify(b) ? -1 : 1));
   }
   if (typeof value !== "object" || value === null) return value;
   return Object.fromEntries(
     Object.entries(value)
-      .filter(([, one]) => one !== false && one !== null)
-      .toSorted(([one], [other]) => (one < other ? -1 : 1))
-      .map(([key, one]) => [key, normalized(one, key)]),
+      .filter(([, item]) => item !== false && item !== null)
+      .toSorted(([a], [b]) => (a < b ? -1 : 1))
+      .map(([key, item]) => [key, normalized(item, key)]),
   );
 }
 
 /** Returns a task spec that contains only the settings that `to` adds or changes relative to `from`. */
-function addedTo(from: TaskSpec, to: TaskSpec): TaskSpec {
-  const isSame = (one: unknown, other: unknown, field = "") =>
-    Bun.deepEquals(normalized(one, field), normalized(other, field));
-  const fields = <T extends object>(old: T | undefined, next: T | undefined) =>
+function addedSettings(from: TaskSpec, to: TaskSpec): TaskSpec {
+  const isSame = (a: unknown, b: unknown, field = "") =>
+    Bun.deepEquals(normalized(a, field), normalized(b, field));
+  const changedFields = <T extends object>(old: T | undefined, next: T | undefined) =>
     Object.fromEntries(
       Object.entries(next ?? {}).filter(
         ([key, value]) => !isSame(old?.[key as keyof T], value, key),
       ),
     );
-  const items = <T>(old: readonly T[] = [], next: readonly T[] = []) =>
+  const addedItems = <T>(old: readonly T[] = [], next: readonly T[] = []) =>
     next.filter((item) => !old.some((other) => isSame(other, item)));
   const [old, next] = [from.ContainerSpec, to.ContainerSpec];
   return {
-    ...fields(from, to),
-    Networks: items(from.Networks, to.Networks),
+    ...changedFields(from, to),
+    Networks: addedItems(from.Networks, to.Networks),
     ContainerSpec: {
-      ...fields(old, next),
+      ...changedFields(old, next),
       Image: next.Image,
-      Mounts: items(old.Mounts, next.Mounts),
-      Privileges: fields(old.Privileges, next.Privileges),
-      EngineOptions: fields(old.EngineOptions, next.EngineOptions),
+      Mounts: addedItems(old.Mounts, next.Mounts),
+      Privileges: changedFields(old.Privileges, next.Privileges),
+      EngineOptions: changedFields(old.EngineOptions, next.EngineOptions),
     },
   };
 }
@@ -209,6 +217,6 @@ function ownerProblem(scope: Scope, { table, name, before, after }: Step): strin
   return before || table === "stack" ? undefined : reservedNameProblem(scope, name);
 }
 
-function stackOf(table: TableName, { spec }: Named): string | undefined {
+function stackOf(table: TableName, { spec }: ClusterObject): string | undefined {
   return table === "stack" ? spec?.Name : spec?.Labels?.[STACK_LABEL];
 }

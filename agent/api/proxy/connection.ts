@@ -46,8 +46,8 @@ export type Forwarding = {
   /** The request line and headers to send instead of the original ones. */
   head: Uint8Array;
   /**
-   * Opens the upstream connection. Called only if this client has none yet. If it fails, the error's message is sent to
-   * the client.
+   * Opens the upstream connection. Called only if this client has no connection to that upstream yet. If opening fails,
+   * the error's message is sent to the client.
    */
   open?(): Promise<net.Socket>;
   /** Called with the upstream connection before the request is sent. */
@@ -117,9 +117,9 @@ export type ServedClient = {
 export function serveClient(
   client: net.Socket,
   options: ProxyUpstreams,
-  room: ConnectionLimiter,
+  limiter: ConnectionLimiter,
 ): ServedClient {
-  const connection = new ClientConnection(client, options, room);
+  const connection = new ClientConnection(client, options, limiter);
   connection.start();
   return connection;
 }
@@ -127,7 +127,7 @@ export function serveClient(
 class ClientConnection implements ServedClient {
   readonly #client: net.Socket;
   readonly #options: ProxyUpstreams;
-  readonly #limit: ConnectionLimiter;
+  readonly #limiter: ConnectionLimiter;
   readonly #input: ClientInput;
   readonly #upstreams: UpstreamConnections;
   readonly #heads = createHeadReader();
@@ -139,10 +139,10 @@ class ClientConnection implements ServedClient {
   /** The timeout for receiving the rest of a request's headers. Set only while they are incomplete. */
   #headTimer: Timer | undefined;
 
-  constructor(client: net.Socket, options: ProxyUpstreams, limit: ConnectionLimiter) {
+  constructor(client: net.Socket, options: ProxyUpstreams, limiter: ConnectionLimiter) {
     this.#client = client;
     this.#options = options;
-    this.#limit = limit;
+    this.#limiter = limiter;
     this.#input = new ClientInput(client);
     this.#upstreams = createUpstreamConnections(options, {
       onData: (upstream, bytes) => this.#onUpstreamData(upstream, bytes),
@@ -180,14 +180,14 @@ class ClientConnection implements ServedClient {
       this.#upstreams.destroy();
       this.#exchange?.upstream.destroy();
     });
-    if (this.#limit.admit(client)) this.#limit.setIdle(client, true);
+    if (this.#limiter.admit(client)) this.#limiter.setIdle(client, true);
     else this.#reject(503, "Too many connections: all have requests in flight. Try again later");
   }
 
   retire(): void {
     this.#isRetiring = true;
     const exchange = this.#exchange;
-    // A connection that has not served a request yet does not count as idle, because its first request is about to
+    // A new connection that has not sent a request yet does not count as idle, because its first request is about to
     // arrive.
     const isIdle = !exchange && this.#lastUpstream !== undefined;
     const isStreaming =
@@ -236,7 +236,7 @@ class ClientConnection implements ServedClient {
     } else if (this.#heads.heldBytes() > HEAD_BYTES_MAX) {
       this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
     } else {
-      const { headTimeoutMs } = this.#limit;
+      const { headTimeoutMs } = this.#limiter;
       this.#headTimer ??= setTimeout(() => {
         this.#reject(408, `Timed out after ${headTimeoutMs / 1_000} s reading the request headers`);
       }, headTimeoutMs);
@@ -248,7 +248,7 @@ class ClientConnection implements ServedClient {
     this.#headTimer = undefined;
   }
 
-  /** Handles the client's half-close, once the bytes before it are processed. */
+  /** Handles the client's half-close. Called once all bytes that the client sent have been processed. */
   #onClientEnd(): void {
     this.#input.cancelPeek();
     if (this.#stage === "closing" || this.#stage === "choosing") return;
@@ -288,7 +288,7 @@ class ClientConnection implements ServedClient {
       this.#reject(400, "Cannot read the request: its headers are not valid HTTP/1.1");
       return;
     }
-    this.#limit.setIdle(this.#client, false);
+    this.#limiter.setIdle(this.#client, false);
     this.#upstreams.stopIdleTimer();
     this.#dispatch(head, request, 0);
   }
@@ -307,7 +307,7 @@ class ClientConnection implements ServedClient {
     const mayRetry =
       retryCount < RETRIES_MAX && (method === "GET" || method === "HEAD") && body.type === "none";
     const retry = () => this.#dispatch(head, request, retryCount + 1);
-    const follow = async () => {
+    const forwardWhenChosen = async () => {
       const choice = await chosen;
       if (!isChoosing()) return;
       if (typeof choice !== "string" && "status" in choice) {
@@ -321,7 +321,7 @@ class ClientConnection implements ServedClient {
       this.#forward(route.head, request, upstream, mayRetry ? retry : undefined);
       this.#pump();
     };
-    follow().catch((error: unknown) => this.#reject(503, reasonOf(error)));
+    forwardWhenChosen().catch((error: unknown) => this.#reject(503, reasonOf(error)));
   }
 
   /** Reads the request body without consuming it. Returns undefined if it is too long, chunked or truncated. */
@@ -420,7 +420,7 @@ class ClientConnection implements ServedClient {
     if (!this.#exchange?.isRequestDone || !this.#exchange.isResponseDone) return;
     this.#exchange = undefined;
     this.#upstreams.startIdleTimer();
-    this.#limit.setIdle(this.#client, true);
+    this.#limiter.setIdle(this.#client, true);
     if (this.#isRetiring) {
       this.#endClient();
       return;

@@ -39,17 +39,17 @@ export function createResponseReader(method: string, mayHijack: boolean): Respon
         const { head, end } = heads.push(bytes, offset);
         offset = end;
         if (!head) return heads.heldBytes() > HEAD_BYTES_MAX ? "endless-head" : "open";
-        const answer = parseResponseHead(head, method);
-        if (!answer) {
+        const response = parseResponseHead(head, method);
+        if (!response) {
           // The response is not HTTP/1, so its end is unknown. Forward bytes until the connection closes.
           body = createBodyScanner({ type: "until-close" });
           continue;
         }
-        if (answer.status === 101) return "raw";
-        if (answer.status < 200) continue;
-        if (answer.body.type === "until-close" && mayHijack) return "raw";
-        if (answer.body.type === "none" || isEmpty(answer.body)) return "done";
-        body = createBodyScanner(answer.body);
+        if (response.status === 101) return "raw";
+        if (response.status < 200) continue;
+        if (response.body.type === "until-close" && mayHijack) return "raw";
+        if (response.body.type === "none" || isEmpty(response.body)) return "done";
+        body = createBodyScanner(response.body);
       }
       return "open";
     },

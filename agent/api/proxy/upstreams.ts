@@ -15,15 +15,15 @@ export type UpstreamConnections = {
   /** Returns the connection to a local server, connecting if needed. */
   to(name: UpstreamName): net.Socket;
   /**
-   * Returns the connection for a route, connecting if needed. Returns undefined if `isWanted()` has become false while
-   * connecting.
+   * Returns the connection for a route, connecting if needed. Returns undefined if `isStillNeeded()` has become false
+   * while connecting.
    */
-  connect(route: Forwarding, isWanted: () => boolean): Promise<net.Socket | undefined>;
+  connect(route: Forwarding, isStillNeeded: () => boolean): Promise<net.Socket | undefined>;
   /** Returns whether `upstream` is the open connection to the named server. */
   isTo(name: UpstreamName, upstream: net.Socket): boolean;
   /**
-   * Starts the timer that closes an idle connection to another node, because a node accepts only a limited number of
-   * these. Called after each response.
+   * Starts the timer that closes an idle connection to another node. Called after each response. Idle connections are
+   * closed because each node accepts only a limited number of connections.
    */
   startIdleTimer(): void;
   /** Cancels the idle timeout when a new request begins. */
@@ -39,10 +39,10 @@ export type UpstreamEvents = {
   onDrain(): void;
   onEnd(upstream: net.Socket): void;
   /**
-   * Called when an upstream connection fails. `answer` is the HTTP status and message to send if the client has
+   * Called when an upstream connection fails. `errorResponse` is the HTTP status and message to send if the client has
    * received no response yet.
    */
-  onError(upstream: net.Socket, answer: [number, string]): void;
+  onError(upstream: net.Socket, errorResponse: [number, string]): void;
   onClose(upstream: net.Socket): void;
 };
 
@@ -50,15 +50,15 @@ export type UpstreamEvents = {
 export function createUpstreamConnections(
   options: ProxyUpstreams,
   events: UpstreamEvents,
-  restMs = REMOTE_IDLE_TIMEOUT_MS,
+  idleTimeoutMs = REMOTE_IDLE_TIMEOUT_MS,
 ): UpstreamConnections {
-  const lines = new Map<Key, net.Socket>();
-  let restTimer: Timer | undefined;
-  const dropElsewhere = () => {
-    for (const [name, line] of lines) {
+  const connections = new Map<Key, net.Socket>();
+  let idleTimer: Timer | undefined;
+  const closeRemoteConnections = () => {
+    for (const [name, connection] of connections) {
       if (isLocalUpstream(name)) continue;
-      lines.delete(name);
-      line.destroy();
+      connections.delete(name);
+      connection.destroy();
     }
   };
 
@@ -66,16 +66,16 @@ export function createUpstreamConnections(
     if (name === "engine") return options.engineSocket;
     return (name === "streams" && options.streamSocketPath) || options.innerSocketPath;
   };
-  const adopt = (name: Key, upstream: net.Socket): net.Socket => {
-    lines.set(name, upstream);
+  const register = (name: Key, upstream: net.Socket): net.Socket => {
+    connections.set(name, upstream);
     const forget = () => {
-      if (lines.get(name) === upstream) lines.delete(name);
+      if (connections.get(name) === upstream) connections.delete(name);
     };
     upstream.on("data", (bytes: Uint8Array) => events.onData(upstream, bytes));
     upstream.on("drain", events.onDrain);
     upstream.on("end", () => {
       // Ignore the event if the proxy has already dropped this connection.
-      if (lines.get(name) !== upstream) return;
+      if (connections.get(name) !== upstream) return;
       forget();
       events.onEnd(upstream);
     });
@@ -91,38 +91,40 @@ export function createUpstreamConnections(
     return upstream;
   };
   const to = (name: UpstreamName): net.Socket =>
-    lines.get(name) ?? adopt(name, net.connect({ path: pathOf(name), allowHalfOpen: true }));
+    connections.get(name) ??
+    register(name, net.connect({ path: pathOf(name), allowHalfOpen: true }));
 
   return {
     to,
-    connect: async ({ upstream: name, open }, isWanted) => {
-      const existing = lines.get(name);
+    connect: async ({ upstream: name, open }, isStillNeeded) => {
+      const existing = connections.get(name);
       if (existing) return existing;
       if (isLocalUpstream(name)) return to(name);
-      const made = await open?.();
-      if (!made || !isWanted()) {
-        made?.destroy();
+      const opened = await open?.();
+      if (!opened || !isStillNeeded()) {
+        opened?.destroy();
         return undefined;
       }
       // Close the previous remote connection first. Otherwise a client that queries every node would keep a connection
       // open to each of them.
-      dropElsewhere();
-      return adopt(name, made);
+      closeRemoteConnections();
+      return register(name, opened);
     },
     startIdleTimer: () => {
-      clearTimeout(restTimer);
-      const isElsewhere = [...lines.keys()].some((name) => !isLocalUpstream(name));
-      if (isElsewhere) restTimer = setTimeout(dropElsewhere, restMs).unref();
+      clearTimeout(idleTimer);
+      const hasRemoteConnection = [...connections.keys()].some((name) => !isLocalUpstream(name));
+      if (hasRemoteConnection)
+        idleTimer = setTimeout(closeRemoteConnections, idleTimeoutMs).unref();
     },
-    stopIdleTimer: () => clearTimeout(restTimer),
-    isTo: (name, upstream) => lines.get(name) === upstream,
+    stopIdleTimer: () => clearTimeout(idleTimer),
+    isTo: (name, upstream) => connections.get(name) === upstream,
     resume: () => {
-      for (const upstream of lines.values()) upstream.resume();
+      for (const upstream of connections.values()) upstream.resume();
     },
     destroy: () => {
-      clearTimeout(restTimer);
-      for (const upstream of lines.values()) upstream.destroy();
-      lines.clear();
+      clearTimeout(idleTimer);
+      for (const upstream of connections.values()) upstream.destroy();
+      connections.clear();
     },
   };
 }

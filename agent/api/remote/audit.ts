@@ -21,24 +21,24 @@ const PASSWD = "/etc/passwd";
 
 /** Returns the audit event for a container request, or undefined if none should be recorded. */
 export type ContainerAudit = (
-  visit: { method: string; call: ContainerCall; client: net.Socket },
+  request: { method: string; call: ContainerCall; client: net.Socket },
   found: FoundContainer,
 ) => EventLogEntry | undefined;
 
 export function createContainerAudit(nowMs: () => number): ContainerAudit {
-  const told = createRecent<number>(RECENT_EVENTS_MAX);
+  const lastRecordedAtMs = createRecent<number>(RECENT_EVENTS_MAX);
   return ({ method, call, client }, { serviceId, name }) => {
     const text = auditTextOf(method, call);
     if (text === undefined) return undefined;
     const by = nameOfClient(client);
     const atMs = nowMs();
     const key = `${name} ${text} ${by}`;
-    const isKnown = atMs - (told.get(key) ?? Number.NEGATIVE_INFINITY) < PERIOD_MS;
+    const isDuplicate = atMs - (lastRecordedAtMs.get(key) ?? Number.NEGATIVE_INFINITY) < PERIOD_MS;
     // For log and file reads, restart the deduplication period on every request, so that continuous polling produces
     // only one audit event.
-    if (!isKnown || text === READ_ACCESS_TEXTS.log || text === READ_ACCESS_TEXTS.files)
-      told.set(key, atMs);
-    if (isKnown) return undefined;
+    if (!isDuplicate || text === READ_ACCESS_TEXTS.log || text === READ_ACCESS_TEXTS.files)
+      lastRecordedAtMs.set(key, atMs);
+    if (isDuplicate) return undefined;
     return { atMs, type: "task", id: serviceId, name, text, by };
   };
 }
@@ -63,9 +63,9 @@ export function nameOfClient(client: net.Socket): string {
   }
   const uid = peerUidOf(client);
   if (uid === undefined) return "unknown";
-  const known = names.get(String(uid)) ?? nameOfUser(uid);
-  names.set(String(uid), known);
-  return known;
+  const userName = names.get(String(uid)) ?? nameOfUser(uid);
+  names.set(String(uid), userName);
+  return userName;
 }
 
 /** Caches user names by UID, because a name is looked up for every request. */
@@ -75,6 +75,6 @@ const names = createRecent<string>(USERS_MAX);
 function nameOfUser(uid: number): string {
   if (uid === 0) return "root";
   const lines = existsSync(PASSWD) ? readFileSync(PASSWD, "utf8").split("\n") : [];
-  const line = lines.find((one) => one.split(":")[2] === String(uid));
+  const line = lines.find((entry) => entry.split(":")[2] === String(uid));
   return line?.split(":")[0] || `user ${uid}`;
 }

@@ -40,22 +40,22 @@ export function localUpstreamOf({ kind, rest }: ContainerCall): "engine" | "inne
 }
 
 /**
- * Builds the URL path and query for `call`. The query is copied from `target`, the original request URL. The API
- * version is `version` if given, and is otherwise copied from `target` too.
+ * Builds the URL path and query for `call`. The query is copied from `target`, the original request URL. So is the API
+ * version, unless `version` overrides it.
  */
 export function targetOf(call: ContainerCall, target: string, version?: string): string {
-  const asked = version ?? splitVersion(target).version;
+  const apiVersion = version ?? splitVersion(target).version;
   const query = target.indexOf("?");
-  return `${asked === undefined ? "" : `/v${asked}`}${ROOTS[call.kind]}/${call.ref}${call.rest}${query === -1 ? "" : target.slice(query)}`;
+  return `${apiVersion === undefined ? "" : `/v${apiVersion}`}${ROOTS[call.kind]}/${call.ref}${call.rest}${query === -1 ? "" : target.slice(query)}`;
 }
 
 /** Replaces the target in a request line, and leaves the headers unchanged. */
 export function withTarget(head: Uint8Array, target: string): Uint8Array {
-  const line = Buffer.from(head.buffer, head.byteOffset, head.length);
-  const from = line.indexOf(" ") + 1;
+  const bytes = Buffer.from(head.buffer, head.byteOffset, head.length);
+  const from = bytes.indexOf(" ") + 1;
   return Buffer.concat([
-    line.subarray(0, from),
+    bytes.subarray(0, from),
     Buffer.from(target),
-    line.subarray(line.indexOf(" ", from)),
+    bytes.subarray(bytes.indexOf(" ", from)),
   ]);
 }

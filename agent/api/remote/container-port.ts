@@ -27,17 +27,17 @@ export function portRoute(engine: Engine, container: string, port: number): Forw
     upstream: `port ${container}:${port}`,
     head: new Uint8Array(0),
     open: async () => {
-      const found = checkShape(
+      const details = checkShape(
         await engine.getJson(`/containers/${container}/json`),
         containerSchema,
       );
-      if (!found.State.Running)
+      if (!details.State.Running)
         throw new ClusterError(
           "failed-precondition",
           `Cannot connect to port ${port} of the container: the container is not running`,
         );
       let reason = "the container is not attached to a network";
-      for (const host of addressesOf(found)) {
+      for (const host of addressesOf(details)) {
         try {
           const socket = await connect(host, port);
           socket.unshift(Buffer.from(UPGRADE_RESPONSE));

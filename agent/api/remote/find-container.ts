@@ -29,45 +29,45 @@ export type Finding = { found: FoundContainer } | { hint: string } | undefined;
  * contain none.
  */
 export function findByName(view: ClusterView, ref: string): Finding {
-  const [serviceName = "", slot, taskId, ...more] = ref.split(".");
+  const [serviceName = "", slot, taskId, ...extra] = ref.split(".");
   const service = view.serviceByName(serviceName);
-  if (!service || more.length > 0) return hintOfId(view, ref);
+  if (!service || extra.length > 0) return taskIdHint(view, ref);
   const tasks = view.tasksByService(service.id);
   if (slot === undefined) {
-    const wanted = [...new Set(tasks.filter(isWanted).map((task) => shortName(view, task)))];
-    const names = wanted.toSorted(byNumber.compare);
-    const some = names.length > 3 ? [...names.slice(0, 3), "…"] : names;
+    const activeNames = [...new Set(tasks.filter(isDesired).map((task) => shortName(view, task)))];
+    const names = activeNames.toSorted(byNumber.compare);
+    const listedNames = names.length > 3 ? [...names.slice(0, 3), "…"] : names;
     return {
-      hint: `this is a service with ${some.length > 0 ? `the tasks ${some.join(", ")}` : "no tasks"}`,
+      hint: `this is a service with ${listedNames.length > 0 ? `the tasks ${listedNames.join(", ")}` : "no tasks"}`,
     };
   }
   const inSlot = tasks.filter(
     (task) => isSlot(view, task, slot) && (taskId === undefined || task.id === taskId),
   );
   const [last] = inSlot.toSorted(newestFirst);
-  const task = inSlot.filter((one) => one.status.container).toSorted(newestFirst)[0];
-  if (task) return foundOf(view, task);
+  const task = inSlot.filter((candidate) => candidate.status.container).toSorted(newestFirst)[0];
+  if (task) return containerOf(view, task);
   if (!last) return { hint: `service ${serviceName} has no task ${slot}` };
-  const why = last.status.err ?? last.status.message;
-  return { hint: `the task has no container yet; its state is ${last.status.state}: ${why}` };
+  const reason = last.status.err ?? last.status.message;
+  return { hint: `the task has no container yet; its state is ${last.status.state}: ${reason}` };
 }
 
 /** Finds a container by ID or ID prefix. Scans all tasks. */
 export function findById(view: ClusterView, ref: string): Finding {
   const tasks = view.tasks().filter((task) => task.status.container?.id.startsWith(ref));
-  const [only, other] = tasks;
-  if (other) return { hint: "the ID prefix matches several containers" };
-  return only ? foundOf(view, only) : undefined;
+  const [first, second] = tasks;
+  if (second) return { hint: "the ID prefix matches several containers" };
+  return first ? containerOf(view, first) : undefined;
 }
 
 /** Returns the current or most recent task for a name such as `web.2`, whether or not it has a container. */
 export function findTaskBySlotName(view: ClusterView, ref: string): Task | undefined {
-  const [serviceName = "", place = "", ...more] = ref.split(".");
-  const service = more.length === 0 ? view.serviceByName(serviceName) : undefined;
+  const [serviceName = "", slot = "", ...extra] = ref.split(".");
+  const service = extra.length === 0 ? view.serviceByName(serviceName) : undefined;
   const tasks = service ? view.tasksByService(service.id) : [];
   const inOrder = tasks
-    .filter((task) => isSlot(view, task, place))
-    .toSorted((one, other) => one.createdAtMs - other.createdAtMs);
+    .filter((task) => isSlot(view, task, slot))
+    .toSorted((a, b) => a.createdAtMs - b.createdAtMs);
   return inOrder.findLast(isWantedSoon) ?? inOrder.at(-1);
 }
 
@@ -79,8 +79,10 @@ export function findOnNode(
 ): FoundContainer | undefined {
   const task = view
     .tasksByNode(nodeId)
-    .find((one) => one.status.container?.id.startsWith(ref) || taskName(one) === ref);
-  const finding = task && foundOf(view, task);
+    .find(
+      (candidate) => candidate.status.container?.id.startsWith(ref) || taskName(candidate) === ref,
+    );
+  const finding = task && containerOf(view, task);
   return finding && "found" in finding ? finding.found : undefined;
 }
 
@@ -88,12 +90,12 @@ export function findOnNode(
  * If `ref` is a task ID, returns a hint to use the task's name instead. A task ID must not resolve to a container, or
  * `docker inspect TASK_ID` would show the container rather than the task.
  */
-function hintOfId(view: ClusterView, ref: string): Finding {
+function taskIdHint(view: ClusterView, ref: string): Finding {
   const task = view.task(ref);
   return task && { hint: `this is a task ID; use ${shortName(view, task)} instead` };
 }
 
-function foundOf(view: ClusterView, task: Task): Finding {
+function containerOf(view: ClusterView, task: Task): Finding {
   const { nodeId, status } = task;
   if (nodeId === undefined || !status.container) return undefined;
   const node = view.node(nodeId);
@@ -113,13 +115,13 @@ function foundOf(view: ClusterView, task: Task): Finding {
 /** Sorts `web.2` before `web.10`. */
 const byNumber = new Intl.Collator("en", { numeric: true });
 
-const isWanted = (task: Task) =>
+const isDesired = (task: Task) =>
   task.desiredState === "running" || task.desiredState === "complete";
 
 /** Sorts running tasks first, then by creation time, newest first. */
-function newestFirst(one: Task, other: Task): number {
+function newestFirst(a: Task, b: Task): number {
   const isRunning = (task: Task) => Number(task.status.state === "running");
-  return isRunning(other) - isRunning(one) || other.createdAtMs - one.createdAtMs;
+  return isRunning(b) - isRunning(a) || b.createdAtMs - a.createdAtMs;
 }
 
 function isSlot(view: ClusterView, task: Task, slot: string): boolean {

@@ -24,7 +24,7 @@ import { createContainerAudit, nameOfClient } from "./audit.ts";
 import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
 
 /** The maximum number of entries in each cache that maps exec or container IDs to nodes. */
-const KNOWN_MAX = 10_000;
+const CACHE_ENTRIES_MAX = 10_000;
 /** Maximum number of response bytes that are searched for the ID of a new exec instance. */
 const EXEC_RESPONSE_BYTES_MAX = 16_384;
 /** Matches a possible container ID. Shorter strings are probably names, so they go to the local engine. */
@@ -40,23 +40,23 @@ const SHORT_ID_LENGTH = 12;
  * The hook returns undefined for any other request.
  */
 export function createRemoteRouter(
-  ports: ApiDeps,
-  visits = createContainerAudit(() => ports.nowMs()),
+  deps: ApiDeps,
+  audit = createContainerAudit(() => deps.nowMs()),
 ): NonNullable<ProxyUpstreams["choose"]> {
-  const engine = createEngine(ports.engineSocket, () => ports.nowMs());
-  const nodesOfExecs = createRecent<{ id: string; label: string }>(KNOWN_MAX);
-  const idsHere = createRecent<true>(KNOWN_MAX);
+  const engine = createEngine(deps.engineSocket, () => deps.nowMs());
+  const nodesOfExecs = createRecent<{ id: string; label: string }>(CACHE_ENTRIES_MAX);
+  const localIds = createRecent<true>(CACHE_ENTRIES_MAX);
   /**
    * Caches lookups by container ID, because each lookup scans all tasks. The cache stays valid because a container
    * never moves to another node.
    */
-  const foundById = createRecent<FoundContainer>(KNOWN_MAX);
+  const foundById = createRecent<FoundContainer>(CACHE_ENTRIES_MAX);
 
-  const isHere = async (ref: string): Promise<boolean> => {
+  const isLocalContainer = async (ref: string): Promise<boolean> => {
     try {
-      const answer = await engine.request(`/containers/${encodeURIComponent(ref)}/json`);
-      await answer.arrayBuffer();
-      return answer.status !== 404;
+      const response = await engine.request(`/containers/${encodeURIComponent(ref)}/json`);
+      await response.arrayBuffer();
+      return response.status !== 404;
     } catch (error) {
       // If the engine is down, no local container is usable.
       if (error instanceof ClusterError) return false;
@@ -69,7 +69,7 @@ export function createRemoteRouter(
     head,
     open: async () => {
       try {
-        return await ports.openLine(node.id);
+        return await deps.openLine(node.id);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         throw new ClusterError(error.code, `Cannot reach ${node.label}: ${error.message}`);
@@ -78,19 +78,19 @@ export function createRemoteRouter(
   });
 
   /** Routes the request to this node. */
-  const stay = (call: ContainerCall, ref: string, head: Uint8Array): Forwarding =>
+  const routeLocally = (call: ContainerCall, ref: string, head: Uint8Array): Forwarding =>
     call.kind === "forward"
       ? portRoute(engine, encodeURIComponent(ref), Number(call.rest.slice(1)))
       : { upstream: localUpstreamOf(call), head };
 
-  const leadTo = (
+  const routeToContainer = (
     { containerId, nodeId, name, nodeName }: FoundContainer,
     call: ContainerCall,
     target: string,
     head: Uint8Array,
   ): Forwarding => {
     const rewritten = withTarget(head, targetOf({ ...call, ref: containerId }, target));
-    if (nodeId === ports.localNode().nodeId) return stay(call, containerId, rewritten);
+    if (nodeId === deps.localNode().nodeId) return routeLocally(call, containerId, rewritten);
     const node = { id: nodeId, label: `${name} on node ${nodeName}` };
     const route = routeTo(node, rewritten);
     if (call.rest !== "/exec") return route;
@@ -101,57 +101,58 @@ export function createRemoteRouter(
   };
 
   const choose = async (
-    { call, ...visit }: { call: ContainerCall; method: string; client: net.Socket },
+    { call, ...request }: { call: ContainerCall; method: string; client: net.Socket },
     target: string,
     head: Uint8Array,
   ): Promise<ProxyRejection | Forwarding> => {
     const { ref } = call;
-    const visited = (found: FoundContainer): ProxyRejection | Forwarding => {
-      if (call.rest === "/wait" && isRemovedElsewhere(ports, found)) {
+    const auditAndRoute = (found: FoundContainer): ProxyRejection | Forwarding => {
+      if (call.rest === "/wait" && isRemoteAndRemoved(deps, found)) {
         return { status: 404, message: `No such container: ${ref}` };
       }
-      const entry = visits({ call, ...visit }, found);
-      if (entry) ports.writeEventLog(entry);
-      return leadTo(found, call, target, head);
+      const entry = audit({ call, ...request }, found);
+      if (entry) deps.writeEventLog(entry);
+      return routeToContainer(found, call, target, head);
     };
-    const known = foundById.get(ref);
-    if (known) return visited(known);
+    const cached = foundById.get(ref);
+    if (cached) return auditAndRoute(cached);
     const mayBeId = ID.test(ref);
-    const named = ports.logs.readLocal((view) => findByName(view, ref));
-    if (!named && !mayBeId) return stay(call, ref, head);
-    if (await isHere(ref)) {
+    const byName = deps.logs.readLocal((view) => findByName(view, ref));
+    if (!byName && !mayBeId) return routeLocally(call, ref, head);
+    if (await isLocalContainer(ref)) {
       // Access to a task's container is audited even if the container is local.
-      const { nodeId = "" } = ports.localNode();
-      const isWhole = ref.length >= SHORT_ID_LENGTH;
-      const own = isWhole && ports.logs.readLocal((view) => findOnNode(view, ref, nodeId));
-      if (own) {
-        if (mayBeId) foundById.set(ref, own);
-        return visited(own);
+      const { nodeId = "" } = deps.localNode();
+      const isLongEnough = ref.length >= SHORT_ID_LENGTH;
+      const localTask =
+        isLongEnough && deps.logs.readLocal((view) => findOnNode(view, ref, nodeId));
+      if (localTask) {
+        if (mayBeId) foundById.set(ref, localTask);
+        return auditAndRoute(localTask);
       }
-      if (mayBeId) idsHere.set(ref, true);
-      return stay(call, ref, head);
+      if (mayBeId) localIds.set(ref, true);
+      return routeLocally(call, ref, head);
     }
-    const finding = named ?? ports.logs.readLocal((view) => findById(view, ref));
-    if (!finding) return stay(call, ref, head);
+    const finding = byName ?? deps.logs.readLocal((view) => findById(view, ref));
+    if (!finding) return routeLocally(call, ref, head);
     if ("hint" in finding) {
       return { status: 404, message: `No such container: ${ref}: ${finding.hint}` };
     }
-    if (!named && ref.length >= SHORT_ID_LENGTH) foundById.set(ref, finding.found);
-    return visited(finding.found);
+    if (!byName && ref.length >= SHORT_ID_LENGTH) foundById.set(ref, finding.found);
+    return auditAndRoute(finding.found);
   };
 
   /** Routes an upgrade request to the given node, which may be this one. */
-  const toProgram = (nodeId: string, target: string, head: Uint8Array): Forwarding => {
+  const routeUpgrade = (nodeId: string, target: string, head: Uint8Array): Forwarding => {
     const rewritten = withTarget(head, target);
-    if (nodeId === ports.localNode().nodeId) return { upstream: "inner", head: rewritten };
+    if (nodeId === deps.localNode().nodeId) return { upstream: "inner", head: rewritten };
     return routeTo({ id: nodeId, label: `node ${nodeId}` }, rewritten);
   };
 
-  const noteExchange = (nodeId: string, client: net.Socket) => {
-    const name = ports.logs.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
+  const logUpgradeEvent = (nodeId: string, client: net.Socket) => {
+    const name = deps.logs.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
     const text = "shoal upgrade requested";
-    ports.writeEventLog({
-      atMs: ports.nowMs(),
+    deps.writeEventLog({
+      atMs: deps.nowMs(),
       type: "node",
       id: nodeId,
       name,
@@ -161,17 +162,17 @@ export function createRemoteRouter(
   };
 
   return ({ method, target }, client, head) => {
-    const asked = parseNodeUpgradeRequest(target);
-    if (asked && ports.localNode().isManager) {
-      if (asked.isExchange) noteExchange(asked.nodeId, client);
-      return Promise.resolve(toProgram(asked.nodeId, asked.target, head));
+    const upgrade = parseNodeUpgradeRequest(target);
+    if (upgrade && deps.localNode().isManager) {
+      if (upgrade.isExchange) logUpgradeEvent(upgrade.nodeId, client);
+      return Promise.resolve(routeUpgrade(upgrade.nodeId, upgrade.target, head));
     }
     const call = containerCall(method, target);
-    if (!call || !ports.localNode().isManager) return undefined;
-    const visit = { call, method, client };
-    if (call.kind === "forward") return choose(visit, target, head);
-    if (idsHere.get(call.ref)) return undefined;
-    if (call.kind === "containers") return choose(visit, target, head).catch(orEngine);
+    if (!call || !deps.localNode().isManager) return undefined;
+    const request = { call, method, client };
+    if (call.kind === "forward") return choose(request, target, head);
+    if (localIds.get(call.ref)) return undefined;
+    if (call.kind === "containers") return choose(request, target, head).catch(fallBackToEngine);
     const node = nodesOfExecs.get(call.ref);
     return node && Promise.resolve(routeTo(node, head));
   };
@@ -182,27 +183,29 @@ export function createRemoteRouter(
  * container gets "No such container", as in Swarm. Terraform relies on this: after removing a service it waits for each
  * container, and fails if the wait outlasts the stop grace period.
  */
-function isRemovedElsewhere(ports: ApiDeps, { nodeId, serviceId }: FoundContainer): boolean {
-  if (nodeId === ports.localNode().nodeId) return false;
-  return ports.logs.readLocal((view) => view.service(serviceId) === undefined);
+function isRemoteAndRemoved(deps: ApiDeps, { nodeId, serviceId }: FoundContainer): boolean {
+  if (nodeId === deps.localNode().nodeId) return false;
+  return deps.logs.readLocal((view) => view.service(serviceId) === undefined);
 }
 
 /**
  * Error handler that routes the request to the local engine, so that a manager that cannot read the cluster state still
  * serves its own containers.
  */
-function orEngine(error: unknown): "engine" {
+function fallBackToEngine(error: unknown): "engine" {
   if (error instanceof ClusterError) return "engine";
   throw error;
 }
 
-/** Watches a proxied response and calls `take` with the ID of the new exec instance in it. */
-export function readExecId(upstream: net.Socket, take: (id: string) => void): void {
+/**
+ * Watches the proxied response to an exec create request, and calls `onExecId` with the ID of the new exec instance.
+ */
+export function readExecId(upstream: net.Socket, onExecId: (id: string) => void): void {
   let text = "";
   const onData = (bytes: Uint8Array) => {
     text += Buffer.from(bytes).toString("latin1");
     const id = /"Id":\s*"([0-9a-f]{64})"/.exec(text)?.[1];
-    if (id !== undefined) take(id);
+    if (id !== undefined) onExecId(id);
     if (id !== undefined || text.length > EXEC_RESPONSE_BYTES_MAX) upstream.off("data", onData);
   };
   // This listener must run before the response is forwarded, because the client may use the exec ID as soon as it

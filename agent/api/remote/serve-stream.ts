@@ -25,14 +25,14 @@ export function createForwardedRequestServer(options: {
   /** Socket of this node's API server. */
   innerSocketPath: string;
   log: Logger;
-}): (line: net.Socket) => void {
+}): (stream: net.Socket) => void {
   const { engineSocket, innerSocketPath, log } = options;
   const engine = createEngine(engineSocket, () => Date.now());
-  const room = createConnectionLimiter({ connectionsMax: STREAMS_MAX });
+  const limiter = createConnectionLimiter({ connectionsMax: STREAMS_MAX });
 
   const choose = async (
     { method, target }: RequestHead,
-    line: net.Socket,
+    stream: net.Socket,
     head: Uint8Array,
   ): Promise<ProxyRejection | Forwarding> => {
     if (isUpgradeRequest(target)) return { upstream: "inner", head };
@@ -43,19 +43,19 @@ export function createForwardedRequestServer(options: {
     // Log requests that act on a container, but not reads.
     if (method !== "GET" && method !== "HEAD") {
       log.info(
-        { by: line.remoteAddress, method, call: `${call.kind}${call.rest}`, id: call.ref },
+        { by: stream.remoteAddress, method, call: `${call.kind}${call.rest}`, id: call.ref },
         "Handling a request for a container on this node, which a manager forwarded on behalf of a client",
       );
     }
     if (call.kind === "forward") return portRoute(engine, call.ref, Number(call.rest.slice(1)));
-    const version = clampApiVersion(splitVersion(target).version, await versionOf());
+    const version = clampApiVersion(splitVersion(target).version, await engineVersion());
     return {
       upstream: localUpstreamOf(call),
       head: withTarget(head, targetOf(call, target, version)),
     };
   };
 
-  const versionOf = async (): Promise<EngineVersion | undefined> => {
+  const engineVersion = async (): Promise<EngineVersion | undefined> => {
     try {
       return await engine.version();
     } catch (error) {
@@ -65,7 +65,7 @@ export function createForwardedRequestServer(options: {
     }
   };
 
-  return (line) => void serveClient(line, { engineSocket, innerSocketPath, choose }, room);
+  return (stream) => void serveClient(stream, { engineSocket, innerSocketPath, choose }, limiter);
 }
 
 /**
@@ -73,11 +73,11 @@ export function createForwardedRequestServer(options: {
  * with the manager's engine, which may be older or newer.
  */
 export function clampApiVersion(
-  asked: string | undefined,
+  requested: string | undefined,
   engine: Pick<EngineVersion, "ApiVersion" | "MinAPIVersion"> | undefined,
 ): string | undefined {
-  if (asked === undefined || !engine) return asked;
-  const { ApiVersion: most, MinAPIVersion: least = "1.12" } = engine;
-  if (isOlder(most, asked)) return most;
-  return isOlder(asked, least) ? least : asked;
+  if (requested === undefined || !engine) return requested;
+  const { ApiVersion: max, MinAPIVersion: min = "1.12" } = engine;
+  if (isOlder(max, requested)) return max;
+  return isOlder(requested, min) ? min : requested;
 }

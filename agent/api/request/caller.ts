@@ -29,19 +29,21 @@ export function withCaller(head: Uint8Array, caller: Caller | undefined): Uint8A
     .toString("latin1")
     .split("\r\n");
   const [request = "", ...fields] = lines;
-  const own = caller ? [`${CALLER_HEADER}: ${encodeURIComponent(JSON.stringify(caller))}`] : [];
-  const kept = fields.filter((line) => !CALLER_HEADER_LINE.test(line));
-  return Buffer.from([request, ...own, ...kept].join("\r\n"), "latin1");
+  const callerHeader = caller
+    ? [`${CALLER_HEADER}: ${encodeURIComponent(JSON.stringify(caller))}`]
+    : [];
+  const otherHeaders = fields.filter((line) => !CALLER_HEADER_LINE.test(line));
+  return Buffer.from([request, ...callerHeader, ...otherHeaders].join("\r\n"), "latin1");
 }
 
 const scope = new AsyncLocalStorage<Caller | undefined>();
 
 /**
- * Runs `run` on behalf of the user named in the caller header, whose value is `field`. A request without the header
- * comes from this node itself and has full access.
+ * Runs `run` on behalf of the user named in the caller header. A request without the header comes from this node itself
+ * and has full access.
  */
-export function runForCaller<T>(field: string | undefined, run: () => T): T {
-  return scope.run(field === undefined ? undefined : readCaller(field), run);
+export function runForCaller<T>(headerValue: string | undefined, run: () => T): T {
+  return scope.run(headerValue === undefined ? undefined : readCaller(headerValue), run);
 }
 
 /** Returns the user who made the current request, or undefined if the request comes from this node itself. */
@@ -54,10 +56,10 @@ export function currentCaller(): Caller | undefined {
  * authz/write-policy.ts checks only state changes.
  * @throws {ClusterError} with code `forbidden` if the caller is not an admin.
  */
-export function requireAdmin(what: string): void {
+export function requireAdmin(action: string): void {
   const caller = currentCaller();
   if (!caller || !isLimited(caller)) return;
-  throw new ClusterError("forbidden", roleDeniedMessage(caller, what, "all"));
+  throw new ClusterError("forbidden", roleDeniedMessage(caller, action, "all"));
 }
 
 /** Returns whether the caller may see the objects of this stack. */
@@ -78,9 +80,9 @@ export function requireStackInScope(stack: string | undefined): void {
   );
 }
 
-function readCaller(field: string): Caller {
+function readCaller(headerValue: string): Caller {
   try {
-    return callerSchema.parse(JSON.parse(decodeURIComponent(field)));
+    return callerSchema.parse(JSON.parse(decodeURIComponent(headerValue)));
   } catch (cause) {
     // Deny the request. The proxy never sends a malformed header, so this request came from another local process that
     // connected to the private socket.

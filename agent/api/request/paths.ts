@@ -50,17 +50,17 @@ export function versionPrefix(target: string): string {
  * Source: RFC 3986 §6.2.2; Go, path.Clean.
  */
 function normalizePath(path: string): string {
-  const written = path.replace(/%[0-9a-fA-F]{2}/g, (escape) => {
+  const decoded = path.replace(/%[0-9a-fA-F]{2}/g, (escape) => {
     const char = String.fromCharCode(Number.parseInt(escape.slice(1), 16));
     return /[\w.~-]/.test(char) ? char : escape;
   });
-  if (!/\/(?:\/|\.\.?(?:\/|$))/.test(written)) return written || "/";
+  if (!/\/(?:\/|\.\.?(?:\/|$))/.test(decoded)) return decoded || "/";
   const segments: string[] = [];
-  for (const segment of written.split("/")) {
+  for (const segment of decoded.split("/")) {
     if (segment === "..") segments.pop();
     else if (segment !== "" && segment !== ".") segments.push(segment);
   }
-  const hasSlash = written.endsWith("/") && segments.length > 0;
+  const hasSlash = decoded.endsWith("/") && segments.length > 0;
   return `/${segments.join("/")}${hasSlash ? "/" : ""}`;
 }
 

@@ -13,26 +13,28 @@ export const STACK_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 
 const ORGANISATION = "shoal-api-";
 /**
- * A suffix for the role name in a user's certificate. It marks a user who is restricted to certain stacks. An older
- * agent does not recognize the resulting role, so it rejects the certificate instead of granting access to all stacks.
+ * Appended to the role name in the certificate of a user who is restricted to certain stacks. An older agent does not
+ * recognize the suffixed role, so it rejects the certificate instead of granting access to all stacks.
  */
 const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
 const NAME_LENGTH_MAX = 64;
 
 /**
- * Returns the certificate fields that encode a user's role and stacks. The fields imitate a node certificate, so that
- * an older agent without role support rejects the certificate instead of granting full access. A user still cannot pose
- * as a node, because the organization field is never a valid cluster ID.
+ * Returns the certificate fields that encode a user's role and stacks.
+ *
+ * The fields imitate a node certificate. An older agent without role support therefore rejects the certificate instead
+ * of granting full access. A user still cannot pose as a node, because the organization field is never a valid cluster
+ * ID.
  */
 export function certificateFieldsFor(
   access: Access,
   stacks: readonly string[] = [],
 ): { about: Record<string, string>; uris: string[] } {
   if (access === "all") return { about: {}, uris: [] };
-  const limit = `${ORGANISATION}${access}${stacks.length === 0 ? "" : STACK_SCOPED_SUFFIX}`;
+  const organization = `${ORGANISATION}${access}${stacks.length === 0 ? "" : STACK_SCOPED_SUFFIX}`;
   return {
-    about: { O: limit, OU: ROLE_UNITS.worker },
+    about: { O: organization, OU: ROLE_UNITS.worker },
     uris: stacks.map((stack) => `${STACK_URI}${stack}`),
   };
 }
@@ -44,13 +46,14 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
     subject.filter((line) => line.startsWith(`${key}=`)).map((line) => line.slice(key.length + 1));
   const name = (valuesOf("CN")[0] ?? "unnamed user").slice(0, NAME_LENGTH_MAX);
   const stacks = stacksOf(certificate);
-  const limits = valuesOf("O").filter((value) => value.startsWith(ORGANISATION));
-  const [limit, ...more] = limits;
-  if (limit === undefined) {
+  const organizations = valuesOf("O").filter((value) => value.startsWith(ORGANISATION));
+  const [organization, ...extra] = organizations;
+  if (organization === undefined) {
     return identityOf(certificate) || stacks.length > 0 ? undefined : { name, access: "all" };
   }
   const access = ACCESSES.find(
-    (one) => certificateFieldsFor(one, stacks).about["O"] === limit && more.length === 0,
+    (candidate) =>
+      certificateFieldsFor(candidate, stacks).about["O"] === organization && extra.length === 0,
   );
   return access && { name, access, ...(stacks.length === 0 ? {} : { stacks }) };
 }

@@ -64,56 +64,64 @@ export const ATTACH_ROUTES = [
       const names = body ? networksOf(body) : [];
       if (!body || names.length === 0) return forward(context, c, text);
       const container = c.req.query("name") ?? "";
-      let host = { ...body.HostConfig };
+      let hostConfig = { ...body.HostConfig };
       const config: Record<string, Endpoint | null> = { ...body.NetworkingConfig?.EndpointsConfig };
       let { Labels } = body;
-      // Remove the DNS server setting if it was copied from an earlier container to which shoal had added it. Tools
-      // that recreate a container copy its settings, but the new container may be on different networks.
-      if (host.Dns?.length === 1 && host.Dns[0] === Labels?.[DNS_GATEWAY_LABEL]) host.Dns = [];
+      // Remove a DNS server that shoal added to an earlier container. Tools that recreate a container copy its
+      // settings, but the new container may be on different networks.
+      if (hostConfig.Dns?.length === 1 && hostConfig.Dns[0] === Labels?.[DNS_GATEWAY_LABEL])
+        hostConfig.Dns = [];
       const ids: string[] = [];
-      let answering: { id: string; gateway: string } | undefined;
+      let dnsAttachment: { id: string; gateway: string } | undefined;
       try {
         for (const ref of names) {
           const network = await clusterRef(context, ref);
           if (network === undefined) continue;
-          const given = await attach(context, { ref, ...network }, container, config[ref] ?? {});
-          if (!given) continue;
-          ids.push(given.id);
+          const attachment = await attach(
+            context,
+            { ref, ...network },
+            container,
+            config[ref] ?? {},
+          );
+          if (!attachment) continue;
+          ids.push(attachment.id);
           delete config[ref];
-          config[given.networkName] = given.endpoint;
-          if (host.NetworkMode === ref) host.NetworkMode = given.networkName;
-          if (given.gateway !== "") answering ??= given;
+          config[attachment.networkName] = attachment.endpoint;
+          if (hostConfig.NetworkMode === ref) hostConfig.NetworkMode = attachment.networkName;
+          if (attachment.gateway !== "") dnsAttachment ??= attachment;
         }
-        if (answering) {
+        if (dnsAttachment) {
           // Point the container's DNS at the network's gateway, where shoal's DNS server listens. Docker's embedded
           // resolver then forwards unknown names to shoal. This does not work for containers with custom DNS servers or
           // an ndots option; container-dns.ts handles those.
-          const options = host.DnsOptions?.length
-            ? host.DnsOptions
-            : readEngineDns(context.ports.engineSocket).options;
-          if (!host.Dns?.length && !options.some(isNdotsOption)) {
-            host.Dns = [answering.gateway];
-            Labels = { ...Labels, [DNS_GATEWAY_LABEL]: answering.gateway };
+          const options = hostConfig.DnsOptions?.length
+            ? hostConfig.DnsOptions
+            : readEngineDns(context.deps.engineSocket).options;
+          if (!hostConfig.Dns?.length && !options.some(isNdotsOption)) {
+            hostConfig.Dns = [dnsAttachment.gateway];
+            Labels = { ...Labels, [DNS_GATEWAY_LABEL]: dnsAttachment.gateway };
           }
-          const mode = [host.NetworkMode ?? ""].filter((name) => name !== "" && name !== "default");
+          const mode = [hostConfig.NetworkMode ?? ""].filter(
+            (name) => name !== "" && name !== "default",
+          );
           const all = new Set([...Object.keys(config), ...mode]);
-          host = await withResolvConf(context, host, answering, [...all]);
+          hostConfig = await withResolvConf(context, hostConfig, dnsAttachment, [...all]);
         }
       } catch (error) {
         // The container will not be created, so release the addresses that were already allocated.
-        for (const id of ids) context.ports.attached(id, false);
+        for (const id of ids) context.deps.attached(id, false);
         if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
         // Respond with 400 instead of 404, because the Docker CLI would take a 404 for a missing image, pull it and
         // retry.
         throw new ClusterError("invalid-argument", error.message);
       }
-      if (ids.length === 0 && host.Dns === body.HostConfig?.Dns) {
+      if (ids.length === 0 && hostConfig.Dns === body.HostConfig?.Dns) {
         return settleAttachments(context, ids, forward(context, c, text), false);
       }
       const next = {
         ...body,
         Labels,
-        HostConfig: host,
+        HostConfig: hostConfig,
         NetworkingConfig: { ...body.NetworkingConfig, EndpointsConfig: config },
       };
       return settleAttachments(context, ids, forward(context, c, JSON.stringify(next)));
@@ -130,16 +138,16 @@ export const ATTACH_ROUTES = [
       if (!body || network === undefined)
         return settleAttachments(context, [], forward(context, c, text));
       const name = await containerName(context, body.Container);
-      const given =
+      const attachment =
         name === undefined
           ? undefined
           : await attach(context, { ref, ...network }, name, body.EndpointConfig ?? {});
-      if (!given) return forward(context, c, text);
-      const next = { ...body, EndpointConfig: given.endpoint };
-      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(given.networkName)}/connect`;
+      if (!attachment) return forward(context, c, text);
+      const next = { ...body, EndpointConfig: attachment.endpoint };
+      const path = `${versionPrefix(c.req.url)}/networks/${encodeURIComponent(attachment.networkName)}/connect`;
       return settleAttachments(
         context,
-        [given.id],
+        [attachment.id],
         forward(context, c, JSON.stringify(next), path),
       );
     },
@@ -193,11 +201,11 @@ type ClusterRef = { network: string; isBridge: boolean };
  * engine network.
  */
 async function clusterRef(context: ApiContext, ref: string): Promise<ClusterRef | undefined> {
-  if (context.ports.localNode().state !== "active") return undefined;
-  const answer = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
-  if (answer.status === 404) return { network: ref, isBridge: false };
-  if (answer.status !== 200) return undefined;
-  const { Labels, Name } = checkShape(await answer.json(), engineNetworkSchema);
+  if (context.deps.localNode().state !== "active") return undefined;
+  const response = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
+  if (response.status === 404) return { network: ref, isBridge: false };
+  if (response.status !== 200) return undefined;
+  const { Labels, Name } = checkShape(await response.json(), engineNetworkSchema);
   const id = Labels?.[NETWORK_ID_LABEL];
   return id === undefined ? undefined : { network: Name === ref ? ref : id, isBridge: true };
 }
@@ -214,11 +222,11 @@ async function attach(
   endpoint: Endpoint,
 ): Promise<{ id: string; networkName: string; gateway: string; endpoint: Endpoint } | undefined> {
   const { IPv4Address, IPv6Address } = endpoint.IPAMConfig ?? {};
-  let given: Awaited<ReturnType<typeof context.ports.attach>>;
+  let attachment: Awaited<ReturnType<typeof context.deps.attach>>;
   try {
     const aliases = endpoint.Aliases ?? [];
-    const wish = IPv4Address ? { address: IPv4Address } : {};
-    given = await context.ports.attach({ network, name, aliases, ...wish });
+    const requestedAddress = IPv4Address ? { address: IPv4Address } : {};
+    attachment = await context.deps.attach({ network, name, aliases, ...requestedAddress });
   } catch (error) {
     if (!(error instanceof ClusterError) || error.code !== "not-found") throw error;
     if (isBridge) throw new ClusterError("not-found", `network ${ref} not found`);
@@ -226,40 +234,40 @@ async function attach(
   }
   try {
     // `address` is empty on networks with a local driver, where the engine or the user chooses addresses.
-    if (IPv6Address && given.address !== "") {
+    if (IPv6Address && attachment.address !== "") {
       throw new ClusterError(
         "invalid-argument",
         `Cannot assign address ${IPv6Address} on network ${ref}: IPv6 addresses on overlay networks are allocated automatically; remove --ip6`,
       );
     }
-    if (IPv4Address && given.address !== "" && given.address !== IPv4Address) {
+    if (IPv4Address && attachment.address !== "" && attachment.address !== IPv4Address) {
       throw new ClusterError(
         "not-implemented",
         `Cannot assign address ${IPv4Address} on network ${ref}: the leader's version of shoal is too old to assign static addresses; upgrade the leader or remove --ip`,
       );
     }
-    await refuseMissingConfig(context, given.configFrom);
-    await waitForBridge(context, given);
+    await refuseMissingConfig(context, attachment.configFrom);
+    await waitForBridge(context, attachment);
   } catch (error) {
-    context.ports.attached(given.id, false);
+    context.deps.attached(attachment.id, false);
     throw error;
   }
   // Omit NetworkID. Tools that recreate a container copy the cluster's network ID into it, and the engine does not know
   // that ID.
   const { NetworkID: _, ...settings } = endpoint;
-  if (given.address === "") return { ...given, endpoint: settings };
+  if (attachment.address === "") return { ...attachment, endpoint: settings };
   const IPAMConfig = {
     ...endpoint.IPAMConfig,
-    IPv4Address: given.address,
-    ...(given.address6 === undefined ? {} : { IPv6Address: given.address6 }),
+    IPv4Address: attachment.address,
+    ...(attachment.address6 === undefined ? {} : { IPv6Address: attachment.address6 }),
   };
-  return { ...given, endpoint: { ...settings, IPAMConfig } };
+  return { ...attachment, endpoint: { ...settings, IPAMConfig } };
 }
 
 async function refuseMissingConfig(context: ApiContext, name: string | undefined): Promise<void> {
   if (name === undefined) return;
-  const answer = await context.engine.request(`/networks/${encodeURIComponent(name)}`);
-  if (answer.status !== 404) return;
+  const response = await context.engine.request(`/networks/${encodeURIComponent(name)}`);
+  if (response.status !== 404) return;
   throw new ClusterError(
     "not-found",
     `configuration network "${name}" does not exist on this node: create it here with docker network create --config-only`,
@@ -267,24 +275,24 @@ async function refuseMissingConfig(context: ApiContext, name: string | undefined
 }
 
 /**
- * Waits until the network's bridge exists on this node. A bridge that is about to be removed does not count. That is
- * the case if it belongs to an earlier network with the same name, or if its last container has just left.
+ * Waits until the network's bridge exists on this node. A bridge that is about to be removed does not count: for
+ * example, one whose last container has just left, or one that belongs to an earlier network with the same name.
  */
 async function waitForBridge(
   context: ApiContext,
   { id, networkName: name, networkId }: { id: string; networkName: string; networkId?: string },
 ): Promise<void> {
-  const isIt = async (answer: Response) => {
-    if (answer.status !== 200) return false;
-    const { Labels } = checkShape(await answer.json(), engineNetworkSchema);
+  const isExpectedBridge = async (response: Response) => {
+    if (response.status !== 200) return false;
+    const { Labels } = checkShape(await response.json(), engineNetworkSchema);
     return networkId === undefined || Labels?.[NETWORK_ID_LABEL] === networkId;
   };
-  const endsAtMs = performance.now() + BRIDGE_WAIT_MS;
+  const deadlineMs = performance.now() + BRIDGE_WAIT_MS;
   for (;;) {
-    const isKept = await context.ports.keepsNetworkOf(id);
-    const answer = await context.engine.request(`/networks/${encodeURIComponent(name)}`);
-    if (isKept && (await isIt(answer))) return;
-    if (performance.now() > endsAtMs) {
+    const isNetworkRetained = await context.deps.keepsNetworkOf(id);
+    const response = await context.engine.request(`/networks/${encodeURIComponent(name)}`);
+    if (isNetworkRetained && (await isExpectedBridge(response))) return;
+    if (performance.now() > deadlineMs) {
       throw new ClusterError(
         "deadline",
         `Network ${name} did not come up on this node within ${BRIDGE_WAIT_MS / 1_000} s: check the shoal log on this node and try again`,
@@ -296,31 +304,31 @@ async function waitForBridge(
 }
 
 async function containerName(context: ApiContext, ref: string): Promise<string | undefined> {
-  const answer = await context.engine.request(`/containers/${encodeURIComponent(ref)}/json`);
-  if (answer.status !== 200) return undefined;
-  const { Name } = z.looseObject({ Name: z.string() }).parse(await answer.json());
+  const response = await context.engine.request(`/containers/${encodeURIComponent(ref)}/json`);
+  if (response.status !== 200) return undefined;
+  const { Name } = z.looseObject({ Name: z.string() }).parse(await response.json());
   return Name.replace(/^\//, "");
 }
 
 /**
- * Waits for the engine's response, then reports whether the allocated addresses are now in use. Also updates this
- * node's DNS server. That must happen before the client gets the response, because the client may start the container
+ * Waits for the engine's response, then tells the cluster whether the allocated addresses are in use. On success, also
+ * updates this node's DNS server before the client gets the response, because the client may start the container
  * immediately.
  */
 async function settleAttachments(
   context: ApiContext,
   ids: readonly string[],
-  answer: Promise<Response>,
+  response: Promise<Response>,
   isAttached = true,
 ): Promise<Response> {
-  let isMade = false;
+  let hasSucceeded = false;
   try {
-    isMade = (await answer).ok;
+    hasSucceeded = (await response).ok;
   } finally {
-    for (const id of ids) context.ports.attached(id, isMade);
+    for (const id of ids) context.deps.attached(id, hasSucceeded);
   }
-  if (isMade) await context.ports.refreshContainerDns(isAttached);
-  return answer;
+  if (hasSucceeded) await context.deps.refreshContainerDns(isAttached);
+  return response;
 }
 
 /** Sends the request to the engine and relays its response. */
@@ -332,13 +340,13 @@ async function forward(
 ): Promise<Response> {
   const headers = { "content-type": c.req.header("content-type") ?? "application/json" };
   const query = new URL(c.req.url).search;
-  const answer = await context.engine.request(`${path}${query}`, {
+  const response = await context.engine.request(`${path}${query}`, {
     method: "POST",
     body,
     headers,
     timeoutMs: CREATE_TIMEOUT_MS,
   });
-  return relayResponse(c, answer);
+  return relayResponse(c, response);
 }
 
 /** Returns the request path including its API version prefix. The engine needs the version to interpret the body. */

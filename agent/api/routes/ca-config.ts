@@ -64,28 +64,30 @@ export type CaChange = {
  * @throws {ClusterError} with code `invalid-argument` for an unknown protocol, a URL that is not HTTPS, or an invalid
  * root certificate.
  */
-export function externalCas(wanted: readonly ExternalCaRequest[] | undefined): ExternalCa[] {
-  const refuse = (message: string) => new ClusterError("invalid-argument", message);
-  const entries = (wanted ?? []).map(({ Protocol = "", URL: url = "", Options, CACert = "" }) => {
-    // An empty protocol means cfssl, as in Swarm.
-    if (!["", "cfssl"].includes(Protocol.toLowerCase())) {
-      throw refuse(`invalid protocol: ${JSON.stringify(Protocol)}`);
-    }
-    if (!URL.canParse(url) || !url.startsWith("https://")) {
-      throw refuse(
-        `invalid external CA URL ${JSON.stringify(url)}: use https://HOST:PORT/api/v1/cfssl/sign`,
-      );
-    }
-    const hasOptions = Options && Object.keys(Options).length > 0;
-    return {
-      Protocol: "cfssl" as const,
-      URL: url,
-      ...(hasOptions ? { Options } : {}),
-      CACert: CACert && rootsIn(CACert),
-    };
-  });
+export function externalCas(requested: readonly ExternalCaRequest[] | undefined): ExternalCa[] {
+  const invalid = (message: string) => new ClusterError("invalid-argument", message);
+  const entries = (requested ?? []).map(
+    ({ Protocol = "", URL: url = "", Options, CACert = "" }) => {
+      // An empty protocol means cfssl, as in Swarm.
+      if (!["", "cfssl"].includes(Protocol.toLowerCase())) {
+        throw invalid(`invalid protocol: ${JSON.stringify(Protocol)}`);
+      }
+      if (!URL.canParse(url) || !url.startsWith("https://")) {
+        throw invalid(
+          `invalid external CA URL ${JSON.stringify(url)}: use https://HOST:PORT/api/v1/cfssl/sign`,
+        );
+      }
+      const hasOptions = Options && Object.keys(Options).length > 0;
+      return {
+        Protocol: "cfssl" as const,
+        URL: url,
+        ...(hasOptions ? { Options } : {}),
+        CACert: CACert && rootsIn(CACert),
+      };
+    },
+  );
   if (entries.length > EXTERNAL_CAS_MAX) {
-    throw refuse(`too many external CAs: got ${entries.length}, the limit is ${EXTERNAL_CAS_MAX}`);
+    throw invalid(`too many external CAs: got ${entries.length}, the limit is ${EXTERNAL_CAS_MAX}`);
   }
   return entries;
 }
@@ -98,18 +100,18 @@ function rootsIn(pem: string): string {
 }
 
 /**
- * Returns the external CA entries to keep. If the request includes a root CA's private key, the user wants the cluster
- * to sign certificates itself, so that root's entries are dropped. This is necessary because `docker swarm ca` always
- * sends the old entries back. Swarm, in contrast, keeps using them.
+ * Returns the external CA entries to keep. A request that includes a root CA's private key asks the cluster to sign
+ * certificates itself, so the external CAs of that root are dropped. They must be dropped here because `docker swarm
+ * ca` always sends the old entries back. (Swarm keeps using them.)
  */
 export function keptExternalCas(
-  wanted: CaConfigRequest | undefined,
+  requested: CaConfigRequest | undefined,
   entries: ExternalCa[],
   cluster: Cluster,
 ): ExternalCa[] {
-  const { SigningCACert = "", SigningCAKey = "" } = wanted ?? {};
-  const isAsBefore = isSameList(entries, cluster.spec.CAConfig.ExternalCAs);
-  if (SigningCAKey === "" || SigningCACert === "" || !isAsBefore) return entries;
+  const { SigningCACert = "", SigningCAKey = "" } = requested ?? {};
+  const isUnchanged = isSameList(entries, cluster.spec.CAConfig.ExternalCAs);
+  if (SigningCAKey === "" || SigningCACert === "" || !isUnchanged) return entries;
   const dropped = externalCasOf(entries, SigningCACert, cluster.rootCa.certificatePem);
   return entries.filter((entry) => !dropped.includes(entry));
 }
@@ -123,66 +125,66 @@ function isSameList(a: readonly ExternalCa[], b: readonly ExternalCa[] | undefin
  * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the CAConfig cannot be applied.
  */
 export async function planCaChange(
-  wanted: CaConfigRequest | undefined,
+  requested: CaConfigRequest | undefined,
   entries: ExternalCa[],
   cluster: Cluster,
-  ports: CaDeps,
+  deps: CaDeps,
 ): Promise<CaChange> {
   const { rootCa, caRotation, spec } = cluster;
-  const certificate = wanted?.SigningCACert ?? "";
-  const key = wanted?.SigningCAKey ?? "";
+  const certificate = requested?.SigningCACert ?? "";
+  const key = requested?.SigningCAKey ?? "";
   if (key !== "" && certificate === "") {
     throw controlError(
       "invalid-argument",
       "if a signing CA key is provided, the signing CA cert must also be provided",
     );
   }
-  const prove = async (rootPem: string, which: "current" | "next" | "desired") => {
+  const verifyExternalCa = async (rootPem: string, which: "current" | "next" | "desired") => {
     const urls = externalCasOf(entries, rootPem, rootCa.certificatePem).map(({ URL }) => URL);
-    const refuse = (why: string) =>
+    const invalid = (detail: string) =>
       controlError(
         "invalid-argument",
-        `there must be at least one valid, reachable external CA corresponding to the ${which} CA certificate${why}`,
+        `there must be at least one valid, reachable external CA corresponding to the ${which} CA certificate${detail}`,
       );
-    if (urls.length === 0) throw refuse("");
+    if (urls.length === 0) throw invalid("");
     try {
-      await ports.proveExternalCa(urls, rootPem);
+      await deps.proveExternalCa(urls, rootPem);
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      throw refuse(`: ${error.message}`);
+      throw invalid(`: ${error.message}`);
     }
   };
-  const isForced = (wanted?.ForceRotate ?? 0) !== (spec.CAConfig.ForceRotate ?? 0);
+  const isForced = (requested?.ForceRotate ?? 0) !== (spec.CAConfig.ForceRotate ?? 0);
   if (certificate === "" && !isForced) {
     if (!isSameList(entries, spec.CAConfig.ExternalCAs)) {
       if (rootCa.keyPem === "" && !caRotation?.isSigning) {
-        await prove(rootCa.certificatePem, "current");
+        await verifyExternalCa(rootCa.certificatePem, "current");
       }
-      if (caRotation?.keyPem === "") await prove(caRotation.certificatePem, "next");
+      if (caRotation?.keyPem === "") await verifyExternalCa(caRotation.certificatePem, "next");
     }
     return { set: {}, unset: [] };
   }
   if (certificate === "")
-    return beginRotation(await createRootCa({ random: ports.random }), cluster, ports);
+    return beginRotation(await createRootCa({ random: deps.random }), cluster, deps);
 
-  const root = readRootCa({ certificatePem: certificate, keyPem: key, nowMs: ports.nowMs() });
-  if (key === "") await prove(root.certificatePem, "desired");
+  const root = readRootCa({ certificatePem: certificate, keyPem: key, nowMs: deps.nowMs() });
+  if (key === "") await verifyExternalCa(root.certificatePem, "desired");
   else await verifyRootCa(root);
   if (isSamePem(root.certificatePem, rootCa.certificatePem)) {
-    const next = sealRoot(ports.vault, root);
-    // The cancelled rotation may already have issued node certificates signed by its new root CA. Start another
-    // rotation, so that those nodes get certificates from the current root again.
-    if (caRotation?.isSigning) return beginRotation(root, { ...cluster, rootCa: next }, ports);
+    const next = sealRoot(deps.vault, root);
+    // Supplying the current root cancels the rotation in progress. That rotation may already have issued node
+    // certificates from its new root, so start a rotation back to the current root.
+    if (caRotation?.isSigning) return beginRotation(root, { ...cluster, rootCa: next }, deps);
     return { set: { rootCa: next }, unset: caRotation ? ["caRotation"] : [] };
   }
   if (caRotation && isSamePem(root.certificatePem, caRotation.certificatePem)) {
-    const next = sealRoot(ports.vault, { ...caRotation, keyPem: root.keyPem });
+    const next = sealRoot(deps.vault, { ...caRotation, keyPem: root.keyPem });
     return { set: { caRotation: next }, unset: [] };
   }
   if (issuerOf(root.certificatePem) === issuerOf(rootCa.certificatePem)) {
     throw controlError("invalid-argument", "Cannot update to a cert with an identical key");
   }
-  return beginRotation(root, cluster, ports);
+  return beginRotation(root, cluster, deps);
 }
 
 /** Starts a rotation to `root`, replacing any rotation in progress. */
@@ -192,8 +194,8 @@ function beginRotation(
   { vault, random }: CaDeps,
 ): CaChange {
   const { caRotation, rootCa } = cluster;
-  const before = caRotation ? (caRotation.replacedPem ?? "") + caRotation.certificatePem : "";
-  const replaced = before === "" ? [] : decodeCertificates(before);
+  const replacedPem = caRotation ? (caRotation.replacedPem ?? "") + caRotation.certificatePem : "";
+  const replaced = replacedPem === "" ? [] : decodeCertificates(replacedPem);
   if (replaced.length > REPLACED_MAX) {
     throw new ClusterError(
       "failed-precondition",
@@ -203,14 +205,14 @@ function beginRotation(
   const token = () => makeJoinToken(root.certificatePem, random);
   const rotation: CaRotation = {
     ...root,
-    ...(before === "" ? {} : { replacedPem: before }),
+    ...(replacedPem === "" ? {} : { replacedPem }),
     issuerPublicKey: issuerOf(root.certificatePem),
     joinTokens: { worker: token(), manager: token() },
     isSigning: false,
   };
-  const isBack = isSamePem(root.certificatePem, rootCa.certificatePem);
+  const isCurrentRoot = isSamePem(root.certificatePem, rootCa.certificatePem);
   return {
-    set: { caRotation: sealRotation(vault, rotation), ...(isBack ? { rootCa } : {}) },
+    set: { caRotation: sealRotation(vault, rotation), ...(isCurrentRoot ? { rootCa } : {}) },
     unset: [],
   };
 }

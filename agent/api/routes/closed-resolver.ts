@@ -29,41 +29,41 @@ type HostConfig = z.infer<typeof hostSchema>;
 
 /**
  * Adds the resolv.conf mount if the container needs it, unless the user set DNS servers or mounted a resolv.conf.
- * @param given the container's attachment to a network whose gateway serves cluster DNS
+ * @param attachment the container's attachment to a network whose gateway serves cluster DNS
  * @param networks the engine's names of all the container's networks
  */
 export async function withResolvConf<T extends HostConfig>(
-  { engine, ports }: ApiContext,
-  host: T,
-  given: { id: string; gateway: string },
+  { engine, deps }: ApiContext,
+  hostConfig: T,
+  attachment: { id: string; gateway: string },
   networks: readonly string[],
 ): Promise<T> {
-  const { Binds, Dns, DnsOptions, DnsSearch, Mounts } = host;
-  // Remove any resolv.conf mount that was copied from an earlier container to which shoal had added it. Tools that
-  // recreate a container copy its mounts, but the mounted file is deleted with the old container.
-  const mounts = (Mounts ?? []).filter(({ Source }) => !ports.resolvConfs.isOwn(Source ?? ""));
-  const isChosen =
+  const { Binds, Dns, DnsOptions, DnsSearch, Mounts } = hostConfig;
+  // Remove a resolv.conf mount that shoal added to an earlier container. Tools that recreate a container copy its
+  // mounts, but the mounted file is deleted with the old container.
+  const mounts = (Mounts ?? []).filter(({ Source }) => !deps.resolvConfs.isOwn(Source ?? ""));
+  const hasUserDns =
     Dns?.length !== 1 ||
-    Dns[0] !== given.gateway ||
+    Dns[0] !== attachment.gateway ||
     mounts.some(({ Target }) => Target === RESOLV_CONF) ||
     (Binds ?? []).some((bind) => bind.split(":")[1] === RESOLV_CONF);
   const isInternal = async (name: string) => {
-    const answer = await engine.request(`/networks/${encodeURIComponent(name)}`);
-    return answer.status === 200 && checkShape(await answer.json(), networkSchema).Internal;
+    const response = await engine.request(`/networks/${encodeURIComponent(name)}`);
+    return response.status === 200 && checkShape(await response.json(), networkSchema).Internal;
   };
   const isNeeded =
-    !isChosen &&
+    !hasUserDns &&
     isNonForwarding((await engine.version()).Version) &&
     (await Promise.all(networks.map(isInternal))).every(Boolean);
-  if (!isNeeded) return Mounts ? { ...host, Mounts: mounts } : host;
+  if (!isNeeded) return Mounts ? { ...hostConfig, Mounts: mounts } : hostConfig;
   // List Docker's embedded resolver first, because it also resolves names on networks that the container joins later.
-  const text = resolvConf([ENGINE_RESOLVER, given.gateway], {
+  const text = resolvConf([ENGINE_RESOLVER, attachment.gateway], {
     search: DnsSearch ?? [],
     options: DnsOptions ?? [],
   });
-  const Source = ports.resolvConfs.write(given.id, text);
-  const own = { Type: "bind", Source, Target: RESOLV_CONF, ReadOnly: true };
-  return { ...host, Mounts: [...mounts, own] };
+  const Source = deps.resolvConfs.write(attachment.id, text);
+  const resolvConfMount = { Type: "bind", Source, Target: RESOLV_CONF, ReadOnly: true };
+  return { ...hostConfig, Mounts: [...mounts, resolvConfMount] };
 }
 
 const networkSchema = z.looseObject({ Internal: z.boolean().default(false) });

@@ -15,7 +15,7 @@ const CACHE_IDLE_MS = 60_000;
 
 export type CachedView = TaskView & Pick<ClusterView, "index" | "nodes" | "services">;
 
-type Copy = {
+type Cache = {
   index: number;
   nodes: Map<string, NodeObject>;
   services: Map<string, Service>;
@@ -25,39 +25,39 @@ type Copy = {
 type TaskList = { byId: Map<string, Task>; sorted: readonly Task[] | undefined };
 
 /**
- * Returns a function that gives the cached cluster state, which is as up to date as a `ports.read` call. Each result is
- * valid only until the next event-loop tick.
+ * Returns a function that reads the cached cluster state. The cache is as up to date as a `deps.read` call. Each result
+ * is valid only until the next event-loop tick.
  */
 export function createClusterCache(
-  ports: Pick<ApiDeps, "read" | "onChanges">,
-  keptMs = CACHE_IDLE_MS,
+  deps: Pick<ApiDeps, "read" | "onChanges">,
+  idleMs = CACHE_IDLE_MS,
 ): () => Promise<CachedView> {
-  let copy: Copy | undefined;
-  let stop = (): void => undefined;
+  let cache: Cache | undefined;
+  let unsubscribe = (): void => undefined;
   let timer: Timer | undefined;
-  const forget = () => {
+  const dropCache = () => {
     clearTimeout(timer);
-    stop();
-    copy = undefined;
+    unsubscribe();
+    cache = undefined;
   };
   return async () => {
-    const found = await ports.read((view) => {
-      if (copy) return copy;
-      const made = copyOf(view);
-      stop = ports.onChanges((changes) => {
-        if (changes) applyChanges(made, changes);
-        else forget();
+    const current = await deps.read((view) => {
+      if (cache) return cache;
+      const created = buildCache(view);
+      unsubscribe = deps.onChanges((changes) => {
+        if (changes) applyChanges(created, changes);
+        else dropCache();
       });
-      copy = made;
-      return made;
+      cache = created;
+      return created;
     });
     clearTimeout(timer);
-    if (copy) timer = setTimeout(forget, keptMs);
-    return viewOf(found);
+    if (cache) timer = setTimeout(dropCache, idleMs);
+    return viewOf(current);
   };
 }
 
-function copyOf(view: ClusterView): Copy {
+function buildCache(view: ClusterView): Cache {
   const tasks = Map.groupBy(view.tasks(), (task) => task.serviceId);
   return {
     index: view.index,
@@ -72,46 +72,50 @@ function copyOf(view: ClusterView): Copy {
   };
 }
 
-function applyChanges(copy: Copy, changes: readonly Change[]): void {
+function applyChanges(cache: Cache, changes: readonly Change[]): void {
   for (const change of changes) {
     // Skip changes that the initial snapshot already contains.
-    if (change.index <= copy.index) continue;
-    const isGone = change.kind === "remove";
-    if (change.table === "node") put(copy.nodes, change.object, isGone);
-    else if (change.table === "service") put(copy.services, change.object, isGone);
+    if (change.index <= cache.index) continue;
+    const isRemoved = change.kind === "remove";
+    if (change.table === "node") put(cache.nodes, change.object, isRemoved);
+    else if (change.table === "service") put(cache.services, change.object, isRemoved);
     else if (change.table === "task") {
       const { serviceId } = change.object;
-      const list = copy.tasks.get(serviceId) ?? {
+      const list = cache.tasks.get(serviceId) ?? {
         byId: new Map<string, Task>(),
         sorted: undefined,
       };
-      put(list.byId, change.object, isGone);
+      put(list.byId, change.object, isRemoved);
       list.sorted = undefined;
-      if (list.byId.size > 0) copy.tasks.set(serviceId, list);
-      else copy.tasks.delete(serviceId);
+      if (list.byId.size > 0) cache.tasks.set(serviceId, list);
+      else cache.tasks.delete(serviceId);
     }
   }
   // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft
   // entry arrive in the same batch.
-  copy.index = Math.max(copy.index, changes.at(-1)?.index ?? 0);
+  cache.index = Math.max(cache.index, changes.at(-1)?.index ?? 0);
 }
 
-function put<T extends { id: string }>(objects: Map<string, T>, object: T, isGone: boolean): void {
-  if (isGone) objects.delete(object.id);
+function put<T extends { id: string }>(
+  objects: Map<string, T>,
+  object: T,
+  isRemoved: boolean,
+): void {
+  if (isRemoved) objects.delete(object.id);
   else objects.set(object.id, object);
 }
 
-function viewOf(copy: Copy): CachedView {
+function viewOf(cache: Cache): CachedView {
   return {
-    index: copy.index,
-    node: (id) => copy.nodes.get(id),
-    nodes: () => [...copy.nodes.values()],
-    service: (id) => copy.services.get(id),
-    services: () => [...copy.services.values()],
+    index: cache.index,
+    node: (id) => cache.nodes.get(id),
+    nodes: () => [...cache.nodes.values()],
+    service: (id) => cache.services.get(id),
+    services: () => [...cache.services.values()],
     tasksByService: (id) => {
-      const list = copy.tasks.get(id);
+      const list = cache.tasks.get(id);
       if (!list) return [];
-      list.sorted ??= [...list.byId.values()].sort((one, other) => (one.id < other.id ? -1 : 1));
+      list.sorted ??= [...list.byId.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
       return list.sorted;
     },
   };

@@ -45,20 +45,21 @@ export const CONTAINER_LIST_ROUTES = [
       // Malformed filters are passed on, so that the engine reports the error.
       const filters: Filters = parseAnyFilters(c.req.query("filters")) ?? new Map();
       const isTask = parseIsTaskFilter(filters);
-      const known = new Map(filters);
-      if (isTask !== undefined) known.delete("is-task");
-      if (isTask) known.set("label", [...(filters.get("label") ?? []), TASK_ID_LABEL]);
+      const engineFilters = new Map(filters);
+      if (isTask !== undefined) engineFilters.delete("is-task");
+      if (isTask) engineFilters.set("label", [...(filters.get("label") ?? []), TASK_ID_LABEL]);
       const networks = filters.get("network") ?? [];
       if (networks.length > 0) {
-        known.set("network", await engineNetworkNames(context.engine, networks));
+        engineFilters.set("network", await engineNetworkNames(context.engine, networks));
       }
-      if (filters.size > 0) searchParams.set("filters", JSON.stringify(Object.fromEntries(known)));
-      const answer = await readEngine(
+      if (filters.size > 0)
+        searchParams.set("filters", JSON.stringify(Object.fromEntries(engineFilters)));
+      const response = await readEngine(
         context,
         `${versionPrefix(c.req.url)}${c.req.path}?${searchParams.toString()}`,
       );
-      if (isTask !== false || answer.status !== 200) return respond(c, context, answer);
-      const all = checkShape(JSON.parse(await translatorOf(context)(answer)), listSchema);
+      if (isTask !== false || response.status !== 200) return respond(c, context, response);
+      const all = checkShape(JSON.parse(await translatorOf(context)(response)), listSchema);
       return c.json(all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined));
     },
   }),
@@ -77,8 +78,8 @@ async function respond(c: Context, context: ApiContext, response: Response): Pro
 
 /** Returns the value of the `is-task` filter, or undefined if it is absent or invalid. */
 function parseIsTaskFilter(filters: Filters): boolean | undefined {
-  const [word, ...more] = filters.get("is-task") ?? [];
-  if (word === undefined || more.length > 0) return undefined;
-  if (/^(?:1|true)$/i.test(word)) return true;
-  return /^(?:0|false)$/i.test(word) ? false : undefined;
+  const [value, ...extra] = filters.get("is-task") ?? [];
+  if (value === undefined || extra.length > 0) return undefined;
+  if (/^(?:1|true)$/i.test(value)) return true;
+  return /^(?:0|false)$/i.test(value) ? false : undefined;
 }

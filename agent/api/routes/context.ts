@@ -13,7 +13,7 @@ import { asControlError } from "../../specs/request/problem.ts";
 import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 
 export type ApiContext = {
-  ports: ApiDeps;
+  deps: ApiDeps;
   engine: Engine;
   /** Installs a new shoal binary on this host. Undefined if this agent cannot replace its own binary. */
   upgrade: HostUpgrade | undefined;
@@ -37,10 +37,10 @@ export function registryAuth(c: Context): string | undefined {
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
   if (caller && isLimited(caller)) {
-    await context.ports.read((view) => authorizeActions(view, actions, caller));
+    await context.deps.read((view) => authorizeActions(view, actions, caller));
   }
   try {
-    await context.ports.propose(actions, caller?.name);
+    await context.deps.propose(actions, caller?.name);
   } catch (error) {
     throw asControlError(error);
   }
@@ -50,22 +50,22 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
 const PROPOSE_ATTEMPTS_MAX = 5;
 
 /**
- * Builds a change from the current state and proposes it to Raft, retrying on version conflicts. A status update by a
- * manager also changes an object's version, but must not fail the request. The version that a client sent stays valid
- * until the spec itself changes (spec-versions.ts).
+ * Builds a change from the current state and proposes it to Raft, retrying on version conflicts. The retry is needed
+ * because the managers' own status updates also change an object's version, and must not fail the request. The version
+ * that a client sent stays valid until the spec itself changes (spec-versions.ts).
  * @throws {ClusterError} with code `version-conflict` if the spec was changed concurrently.
  */
 export async function proposeWithRetry(
   context: ApiContext,
-  make: () => Promise<StoreAction>,
+  buildAction: () => Promise<StoreAction>,
 ): Promise<void> {
-  for (let tries = 1; ; tries += 1) {
-    const action = await make();
+  for (let attempt = 1; ; attempt += 1) {
+    const action = await buildAction();
     try {
       return await propose(context, [action]);
     } catch (error) {
       const isConflict = error instanceof ClusterError && error.code === "version-conflict";
-      if (!isConflict || tries >= PROPOSE_ATTEMPTS_MAX) throw error;
+      if (!isConflict || attempt >= PROPOSE_ATTEMPTS_MAX) throw error;
     }
   }
 }
@@ -75,9 +75,9 @@ export async function readIfManager<T>(
   context: ApiContext,
   read: (view: ClusterView) => T,
 ): Promise<T | undefined> {
-  if (!context.ports.localNode().isManager) return undefined;
+  if (!context.deps.localNode().isManager) return undefined;
   try {
-    return await context.ports.read(read);
+    return await context.deps.read(read);
   } catch (error) {
     if (
       error instanceof ClusterError &&

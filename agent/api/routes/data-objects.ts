@@ -35,20 +35,20 @@ export const SECRET_AND_CONFIG_ROUTES = [
   ...dataRoutes(DATA_KINDS.configs),
 ];
 
-function dataRoutes(of: DataKind): ServedRoute[] {
-  const { kind } = of;
+function dataRoutes(dataKind: DataKind): ServedRoute[] {
+  const { kind } = dataKind;
   return [
     route({
       method: "GET",
       path: `/${kind}s`,
       role: "steer",
       scope: "filtered",
-      handler: async (c, { ports }) => {
+      handler: async (c, { deps }) => {
         const filters = parseFilters(c.req.query("filters"), FILTERS);
-        const found = await ports.read((view) =>
-          of.list(scopedView(view)).filter((one) => matches(one, filters)),
+        const objects = await deps.read((view) =>
+          dataKind.list(scopedView(view)).filter((object) => matches(object, filters)),
         );
-        return c.json(found.map((one) => of.render(one)));
+        return c.json(objects.map((object) => dataKind.render(object)));
       },
     }),
 
@@ -58,15 +58,15 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       role: "steer",
       scope: "label",
       handler: async (c, context) => {
-        const { ports } = context;
-        const spec = checkDataSpec(of, await readBody(c, dataSpecSchema));
+        const { deps } = context;
+        const spec = checkDataSpec(dataKind, await readBody(c, dataSpecSchema));
         const name = spec.Name.toLowerCase();
-        const isTaken = await ports.read((view) =>
-          of.list(view).some((other) => other.spec.Name.toLowerCase() === name),
+        const isTaken = await deps.read((view) =>
+          dataKind.list(view).some((other) => other.spec.Name.toLowerCase() === name),
         );
         if (isTaken) throw controlError("name-conflict", `${kind} ${spec.Name} already exists`);
-        const id = newId(ports.random);
-        const stored = of.isSealed ? sealSecret(ports.vault, id, spec) : spec;
+        const id = newId(deps.random);
+        const stored = dataKind.isSealed ? sealSecret(deps.vault, id, spec) : spec;
         await propose(context, [{ type: "create", table: kind, object: { id, spec: stored } }]);
         return c.json({ ID: id }, 201);
       },
@@ -77,9 +77,11 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       path: `/${kind}s/:id`,
       role: "steer",
       scope: "object",
-      handler: async (c, { ports }) => {
-        const found = await ports.read((view) => of.find(scopedView(view), c.req.param("id")));
-        return c.json(of.render(found));
+      handler: async (c, { deps }) => {
+        const existing = await deps.read((view) =>
+          dataKind.find(scopedView(view), c.req.param("id")),
+        );
+        return c.json(dataKind.render(existing));
       },
     }),
 
@@ -89,21 +91,23 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       role: "steer",
       scope: "object",
       handler: async (c, context) => {
-        const { ports } = context;
+        const { deps } = context;
         const version = parseVersion(kind, c.req.query("version"));
-        const given = await readBody(c, dataSpecSchema);
-        const found = await ports.read((view) => of.find(scopedView(view), c.req.param("id")));
-        const isOtherData =
-          given.Data !== undefined &&
-          decodeBase64(given.Data).compare(
-            decodeBase64(openSecret(ports.vault, found.id, found.spec).Data ?? ""),
+        const requested = await readBody(c, dataSpecSchema);
+        const existing = await deps.read((view) =>
+          dataKind.find(scopedView(view), c.req.param("id")),
+        );
+        const hasDataChanged =
+          requested.Data !== undefined &&
+          decodeBase64(requested.Data).compare(
+            decodeBase64(openSecret(deps.vault, existing.id, existing.spec).Data ?? ""),
           ) !== 0;
-        if (given.Name !== found.spec.Name || isOtherData) {
+        if (requested.Name !== existing.spec.Name || hasDataChanged) {
           throw controlError("invalid-argument", "only updates to Labels are allowed");
         }
-        const spec: SecretSpec = { ...found.spec, Labels: given.Labels };
+        const spec: SecretSpec = { ...existing.spec, Labels: requested.Labels };
         await propose(context, [
-          { type: "update", table: kind, id: found.id, ifVersion: version, set: { spec } },
+          { type: "update", table: kind, id: existing.id, ifVersion: version, set: { spec } },
         ]);
         return c.body(null, 200);
       },
@@ -115,30 +119,32 @@ function dataRoutes(of: DataKind): ServedRoute[] {
       role: "steer",
       scope: "object",
       handler: async (c, context) => {
-        const { ports } = context;
-        const found = await ports.read((view) => {
-          const one = of.find(scopedView(view), c.req.param("id"));
-          const users = view.services().filter((service) => of.idsUsedBy(service).includes(one.id));
-          if (users.length === 0) return one;
+        const { deps } = context;
+        const existing = await deps.read((view) => {
+          const object = dataKind.find(scopedView(view), c.req.param("id"));
+          const users = view
+            .services()
+            .filter((service) => dataKind.idsUsedBy(service).includes(object.id));
+          if (users.length === 0) return object;
           const names = users.map((service) => service.spec.Name).join(", ");
           const noun = users.length > 1 ? "services" : "service";
           throw controlError(
             "invalid-argument",
-            `${kind} '${one.spec.Name}' is in use by the following ${noun}: ${names}`,
+            `${kind} '${object.spec.Name}' is in use by the following ${noun}: ${names}`,
           );
         });
-        await propose(context, [{ type: "remove", table: kind, id: found.id }]);
+        await propose(context, [{ type: "remove", table: kind, id: existing.id }]);
         return c.body(null, 204);
       },
     }),
   ];
 }
 
-function matches(one: Secret, filters: Filters): boolean {
+function matches(object: Secret, filters: Filters): boolean {
   return (
-    matchesPrefix(filters, "id", one.id) &&
-    matchesPrefix(filters, "name", one.spec.Name) &&
-    matchesExactly(filters, "names", one.spec.Name) &&
-    matchesLabels(filters, "label", one.spec.Labels)
+    matchesPrefix(filters, "id", object.id) &&
+    matchesPrefix(filters, "name", object.spec.Name) &&
+    matchesExactly(filters, "names", object.spec.Name) &&
+    matchesLabels(filters, "label", object.spec.Labels)
   );
 }

@@ -8,8 +8,8 @@ import { createRecent } from "../../host/recent.ts";
 const NETWORK_IDS_MAX = 10_000;
 /**
  * Matches the NetworkID field of a container's endpoint in the engine's JSON. The lookahead for "EndpointID" avoids
- * matching a user's label named NetworkID. Labels are sorted alphabetically, so a label named EndpointID never follows
- * that label.
+ * matching a user's label named NetworkID: the engine sorts labels alphabetically, so "EndpointID" cannot follow
+ * "NetworkID" among the labels.
  */
 const NETWORK_ID_FIELD = /"NetworkID":"([0-9a-f]{64})"(?=,"EndpointID":)/g;
 
@@ -37,9 +37,9 @@ export async function engineNetworkNames(
   const names = new Set(networks.map(({ Name }) => Name));
   return refs.map((ref) => {
     if (names.has(ref) || !mayBeId(ref)) return ref;
-    const found = networks.filter(({ Labels }) => Labels?.[NETWORK_ID_LABEL]?.startsWith(ref));
-    const [only] = found;
-    return only && found.length === 1 ? only.Name : ref;
+    const matches = networks.filter(({ Labels }) => Labels?.[NETWORK_ID_LABEL]?.startsWith(ref));
+    const [only] = matches;
+    return only && matches.length === 1 ? only.Name : ref;
   });
 }
 
@@ -51,21 +51,21 @@ export async function engineNetworkNames(
  */
 export function createNetworkIdTranslator(engine: Engine): (response: Response) => Promise<string> {
   /** Maps the engine's network IDs to the IDs that clients see. The mapping never changes. */
-  const shown = createRecent<string>(NETWORK_IDS_MAX);
+  const clientIds = createRecent<string>(NETWORK_IDS_MAX);
   return async (response) => {
     const text = await response.text();
     const ids = new Set([...text.matchAll(NETWORK_ID_FIELD)].map(([, id = ""]) => id));
-    const unknown = [...ids].filter((id) => shown.get(id) === undefined);
+    const unknown = [...ids].filter((id) => clientIds.get(id) === undefined);
     if (unknown.length > 0) {
       const networks = checkShape(await engine.getJson("/networks"), listSchema);
       // Map each unknown ID to itself by default, because a stopped container may refer to a network that no longer
       // exists.
-      for (const id of unknown) shown.set(id, id);
-      for (const { Id, Labels } of networks) shown.set(Id, Labels?.[NETWORK_ID_LABEL] ?? Id);
+      for (const id of unknown) clientIds.set(id, id);
+      for (const { Id, Labels } of networks) clientIds.set(Id, Labels?.[NETWORK_ID_LABEL] ?? Id);
     }
     return text.replace(
       NETWORK_ID_FIELD,
-      (_field, id: string) => `"NetworkID":${JSON.stringify(shown.get(id) ?? id)}`,
+      (_field, id: string) => `"NetworkID":${JSON.stringify(clientIds.get(id) ?? id)}`,
     );
   };
 }

@@ -41,17 +41,17 @@ export const EVENT_LOG_ROUTES = [
         ),
       },
     },
-    handler: async (c, { ports }) => {
-      const sinceMs = readTime(ports, "since", c.req.query("since") || SINCE_DEFAULT);
+    handler: async (c, { deps }) => {
+      const sinceMs = readTime(deps, "since", c.req.query("since") || SINCE_DEFAULT);
       const until = c.req.query("until");
-      const untilMs = until ? readTime(ports, "until", until) : Number.POSITIVE_INFINITY;
+      const untilMs = until ? readTime(deps, "until", until) : Number.POSITIVE_INFINITY;
       const about = c.req.query("about") || undefined;
-      const entries = await visibleEntries(ports, await ports.readEventLog({ sinceMs, untilMs }));
-      const wanted = entries.filter(
+      const entries = await visibleEntries(deps, await deps.readEventLog({ sinceMs, untilMs }));
+      const matching = entries.filter(
         ({ id, name }) =>
           about === undefined || id === about || name === about || name.startsWith(`${about}.`),
       );
-      return c.json(wanted.slice(-ENTRIES_MAX));
+      return c.json(matching.slice(-ENTRIES_MAX));
     },
   }),
 
@@ -73,20 +73,20 @@ export const EVENT_LOG_ROUTES = [
         ),
       },
     },
-    handler: async (c, { ports }) => {
-      const atMs = readTime(ports, "time", c.req.param("time"));
-      const written = await ports.readEventLog({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
-      const entries = await visibleEntries(ports, written);
-      const { nodes, services } = await ports.read((view) => ({
-        nodes: view.nodes().map((node) => nowObject(node.id, describeNode(node))),
+    handler: async (c, { deps }) => {
+      const atMs = readTime(deps, "time", c.req.param("time"));
+      const allEntries = await deps.readEventLog({ sinceMs: 0, untilMs: Number.POSITIVE_INFINITY });
+      const entries = await visibleEntries(deps, allEntries);
+      const { nodes, services } = await deps.read((view) => ({
+        nodes: view.nodes().map((node) => currentObject(node.id, describeNode(node))),
         services: view
           .services()
           .filter(isServiceInScope)
-          .map((service) => nowObject(service.id, describeService(service))),
+          .map((service) => currentObject(service.id, describeService(service))),
       }));
       // Report the time of the log's first entry, even if the caller may not see that entry. It tells the caller how
       // far back the history goes.
-      const [first] = written;
+      const [first] = allEntries;
       return c.json({
         atMs,
         ...(first ? { beginMs: first.atMs } : {}),
@@ -97,8 +97,8 @@ export const EVENT_LOG_ROUTES = [
   }),
 ];
 
-function readTime(ports: ApiContext["ports"], name: string, text: string): number {
-  const atMs = parseTime(text, ports.nowMs());
+function readTime(deps: ApiContext["deps"], name: string, text: string): number {
+  const atMs = parseTime(text, deps.nowMs());
   if (atMs !== undefined) return atMs;
   throw new ClusterError(
     "invalid-argument",
@@ -108,16 +108,16 @@ function readTime(ports: ApiContext["ports"], name: string, text: string): numbe
 
 /** Drops the entries of stacks that the caller may not see. */
 async function visibleEntries(
-  ports: ApiContext["ports"],
+  deps: ApiContext["deps"],
   entries: EventLogEntry[],
 ): Promise<EventLogEntry[]> {
   if (!currentCaller()?.stacks) return entries;
-  return ports.read((view) => entries.filter((entry) => isEntryInScope(view, entry)));
+  return deps.read((view) => entries.filter((entry) => isEntryInScope(view, entry)));
 }
 
-function nowObject(
+function currentObject(
   id: string,
-  { name, tracked: told }: ReturnType<typeof describeNode>,
+  { name, tracked: attributes }: ReturnType<typeof describeNode>,
 ): CurrentObject {
-  return { id, name: name || id, facts: lastingFacts(told) };
+  return { id, name: name || id, facts: lastingFacts(attributes) };
 }

@@ -20,7 +20,7 @@ const ENGINE_TIMEOUT_MS = 20_000;
 /** Maximum concurrent event streams per manager. */
 export const EVENT_STREAMS_MAX = 256;
 /** Maximum events queued for a client. A slower client is disconnected, as the engine does. */
-const WAITING_MAX = 10_000;
+const QUEUED_EVENTS_MAX = 10_000;
 /**
  * When a client asks for past events (`since`), the cluster's past events are held back for this long. The delay lets
  * the engine's older events be sent first.
@@ -38,7 +38,7 @@ export const EVENT_ROUTES = [
   route({
     ...PROXY_ROUTES.listEvents,
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const open = openStreamsOf(context);
       if (open.count >= EVENT_STREAMS_MAX) {
         throw new ClusterError(
@@ -52,7 +52,7 @@ export const EVENT_ROUTES = [
       try {
         const accept = c.req.header("accept");
         engine = await openEngineStream({
-          socketPath: ports.engineSocket,
+          socketPath: deps.engineSocket,
           target: c.req.url.replace(/^https?:\/\/[^/]*/, ""),
           isProxied: true,
           headers: accept === undefined ? {} : { Accept: accept },
@@ -64,27 +64,27 @@ export const EVENT_ROUTES = [
       }
       const caller = currentCaller();
       if (caller && isLimited(caller) && engine.status === 200) {
-        engine = visibleEngineEvents(ports, caller, engine);
+        engine = visibleEngineEvents(deps, caller, engine);
       }
       const { contentType } = engine;
       const headers: Record<string, string> = contentType ? { "Content-Type": contentType } : {};
       const onEnd = () => {
         open.count -= 1;
       };
-      const isUntil = isBefore(c.req.query("until"), ports.nowMs());
-      const isStream = engine.status === 200 && ports.localNode().isManager;
+      const isBeforeUntil = isBefore(c.req.query("until"), deps.nowMs());
+      const isStream = engine.status === 200 && deps.localNode().isManager;
       const filters: Filters = (isStream && parseAnyFilters(c.req.query("filters"))) || new Map();
       const body =
         isStream && mayMatch(filters)
           ? mergedBody({
               engine,
               onEnd,
-              past: ports.clusterEvents
-                .recent()
-                .filter(isSince(c.req.query("since"), ports.nowMs())),
-              listen: (handler) => ports.clusterEvents.listen(handler),
+              past: deps.clusterEvents.recent().filter(isSince(c.req.query("since"), deps.nowMs())),
+              listen: (handler) => deps.clusterEvents.listen(handler),
               includes: (event) =>
-                isUntil(event) && matches(event, filters) && isVisibleEvent(event, caller?.stacks),
+                isBeforeUntil(event) &&
+                matches(event, filters) &&
+                isVisibleEvent(event, caller?.stacks),
               mark: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
             })
           : mergedBody({
@@ -105,7 +105,7 @@ export const EVENT_ROUTES = [
 export function renderEvent(event: ClusterEvent): string {
   const { type, action, id, attributes, atMs, nanoseconds } = event;
   const sorted = Object.fromEntries(
-    Object.entries(attributes).sort(([one], [other]) => (one < other ? -1 : 1)),
+    Object.entries(attributes).sort(([a], [b]) => (a < b ? -1 : 1)),
   );
   const actor = JSON.stringify({ ID: id, Attributes: sorted });
   // Build the number as text, because nanoseconds since 1970 exceed JavaScript's safe integers.
@@ -128,18 +128,18 @@ export function matches(event: ClusterEvent, filters: Filters): boolean {
   if (!mayMatch(filters)) return false;
   const has = (key: string, value: string) => filters.get(key)?.includes(value) ?? true;
   const isOfKind = (kind: ClusterEvent["type"]) => {
-    const wanted = filters.get(kind);
-    if (!wanted) return true;
+    const values = filters.get(kind);
+    if (!values) return true;
     const name = event.attributes["name"] ?? "";
     return (
       event.type === kind &&
-      wanted.some((text) => event.id.startsWith(text) || name.startsWith(text))
+      values.some((text) => event.id.startsWith(text) || name.startsWith(text))
     );
   };
-  const hasLabels = (filters.get("label") ?? []).every((wanted) => {
-    const [key = "", ...rest] = wanted.split("=");
-    const found = event.attributes[key];
-    return found !== undefined && (rest.length === 0 || found === rest.join("="));
+  const hasLabels = (filters.get("label") ?? []).every((filter) => {
+    const [key = "", ...rest] = filter.split("=");
+    const value = event.attributes[key];
+    return value !== undefined && (rest.length === 0 || value === rest.join("="));
   });
   return (
     has("event", event.action) &&
@@ -150,15 +150,15 @@ export function matches(event: ClusterEvent, filters: Filters): boolean {
   );
 }
 
-type Test = (event: ClusterEvent) => boolean;
+type EventPredicate = (event: ClusterEvent) => boolean;
 
 /** Returns a predicate that selects the past events to replay. If `since` is absent, no events are selected. */
-function isSince(since: string | undefined, nowMs: number): Test {
+function isSince(since: string | undefined, nowMs: number): EventPredicate {
   const sinceMs = since ? parseTime(since, nowMs) : undefined;
   return (event) => sinceMs !== undefined && event.atMs >= Math.floor(sinceMs);
 }
 
-function isBefore(until: string | undefined, nowMs: number): Test {
+function isBefore(until: string | undefined, nowMs: number): EventPredicate {
   const untilMs = until ? parseTime(until, nowMs) : undefined;
   return (event) => untilMs === undefined || event.atMs <= untilMs;
 }
@@ -194,22 +194,25 @@ export type MergeOptions = {
 export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   const { engine, mark } = options;
   /** Cluster events that are not yet written, oldest first. */
-  let waiting: ClusterEvent[] = options.past.filter((event) => options.includes(event));
-  /** True while the engine may still send past events that are older than the cluster events in `waiting`. */
-  let isOrdering = waiting.length > 0;
+  let queued: ClusterEvent[] = options.past.filter((event) => options.includes(event));
+  /** True while the engine may still send past events that are older than the queued cluster events. */
+  let isOrdering = queued.length > 0;
   /** The engine's incomplete last line. */
-  let rest: Uint8Array = new Uint8Array(0);
-  /** True while an oversized line is partly written. No event may be inserted until it ends. */
+  let partialLine: Uint8Array = new Uint8Array(0);
+  /**
+   * True while an oversized line of the engine's stream is partly written. No cluster event may be inserted until that
+   * line ends.
+   */
   let isMidLine = false;
   let reading: Promise<void> | undefined;
-  let pieces: Uint8Array[] = [];
-  let isEngineOver = false;
-  let isOver = false;
+  let chunks: Uint8Array[] = [];
+  let hasEngineEnded = false;
+  let isClosed = false;
   let wake: (() => void) | undefined;
 
   const end = () => {
-    if (isOver) return;
-    isOver = true;
+    if (isClosed) return;
+    isClosed = true;
     stopListening();
     clearTimeout(orderTimer);
     engine.close();
@@ -218,8 +221,8 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   };
   const stopListening = options.listen((event) => {
     if (!options.includes(event)) return;
-    waiting.push(event);
-    if (waiting.length > WAITING_MAX) end();
+    queued.push(event);
+    if (queued.length > QUEUED_EVENTS_MAX) end();
     wake?.();
   });
   const orderTimer = setTimeout(() => {
@@ -230,49 +233,49 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
   const read = async () => {
     try {
       const bytes = await engine.read();
-      if (bytes) pieces.push(bytes);
-      else isEngineOver = true;
+      if (bytes) chunks.push(bytes);
+      else hasEngineEnded = true;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      isEngineOver = true;
+      hasEngineEnded = true;
     }
     reading = undefined;
     wake?.();
   };
   const takeEvents = (isDue: (event: ClusterEvent) => boolean): string => {
     let count = 0;
-    for (let event = waiting[0]; event && isDue(event); event = waiting[count]) count += 1;
-    return waiting
+    for (let event = queued[0]; event && isDue(event); event = queued[count]) count += 1;
+    return queued
       .splice(0, count)
       .map((event) => `${mark}${renderEvent(event)}`)
       .join("");
   };
   /** Returns the bytes that are ready to be written. */
-  const next = (): Uint8Array[] => {
+  const takeOutput = (): Uint8Array[] => {
     const out: Uint8Array[] = [];
-    for (const piece of pieces.splice(0)) {
-      const bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
-      const cut = bytes.lastIndexOf(LF) + 1;
-      const lines = bytes.subarray(0, cut);
-      rest = bytes.subarray(cut);
-      if (isOrdering) out.push(...ordered(lines));
+    for (const chunk of chunks.splice(0)) {
+      const bytes = partialLine.length === 0 ? chunk : Buffer.concat([partialLine, chunk]);
+      const lastLineEnd = bytes.lastIndexOf(LF) + 1;
+      const lines = bytes.subarray(0, lastLineEnd);
+      partialLine = bytes.subarray(lastLineEnd);
+      if (isOrdering) out.push(...mergeByTime(lines));
       else if (lines.length > 0) out.push(lines);
       if (lines.length > 0) isMidLine = false;
-      if (rest.length > LINE_BYTES_MAX) {
-        out.push(rest);
-        rest = new Uint8Array(0);
+      if (partialLine.length > LINE_BYTES_MAX) {
+        out.push(partialLine);
+        partialLine = new Uint8Array(0);
         isMidLine = true;
       }
     }
-    if (isEngineOver && rest.length > 0) out.push(rest);
-    if (isEngineOver) rest = new Uint8Array(0);
-    if ((isOrdering || isMidLine) && !isEngineOver) return out;
+    if (hasEngineEnded && partialLine.length > 0) out.push(partialLine);
+    if (hasEngineEnded) partialLine = new Uint8Array(0);
+    if ((isOrdering || isMidLine) && !hasEngineEnded) return out;
     const text = takeEvents(() => true);
     if (text !== "") out.push(Buffer.from(text));
     return out;
   };
   /** Merges complete lines of engine events with the queued cluster events, in order of time. */
-  const ordered = (lines: Uint8Array): Uint8Array[] => {
+  const mergeByTime = (lines: Uint8Array): Uint8Array[] => {
     const out: Uint8Array[] = [];
     for (let from = 0; from < lines.length; ) {
       const to = lines.indexOf(LF, from) + 1;
@@ -290,13 +293,13 @@ export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
     {
       pull: async (controller) => {
         for (;;) {
-          if (!isEngineOver) reading ??= read();
-          const out = next();
+          if (!hasEngineEnded) reading ??= read();
+          const out = takeOutput();
           if (out.length > 0) {
             controller.enqueue(Buffer.concat(out));
             return;
           }
-          if (isEngineOver || isOver) {
+          if (hasEngineEnded || isClosed) {
             end();
             controller.close();
             return;

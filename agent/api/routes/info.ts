@@ -45,17 +45,17 @@ export const INFO_ROUTES = [
     path: "/version",
     role: "look",
     scope: "filtered",
-    handler: async (c, { ports, engine }) => {
+    handler: async (c, { deps, engine }) => {
       const version = checkShape(await engine.getJson("/version"), versionSchema);
       const min = version.MinAPIVersion;
-      const own = {
+      const shoalComponent = {
         Name: "shoal",
-        Version: ports.version,
+        Version: deps.version,
         Details: { "Feature level": String(OWN_LEVEL) },
       };
       return c.json({
         ...version,
-        Components: [...(version.Components ?? []), own],
+        Components: [...(version.Components ?? []), shoalComponent],
         MinAPIVersion: min !== undefined && isOlder(API_VERSION_MIN, min) ? min : API_VERSION_MIN,
       });
     },
@@ -71,10 +71,10 @@ export const INFO_ROUTES = [
       const info = checkShape(await engine.getJson(`${versionPrefix(c.req.url)}/info`), infoSchema);
       const swarm = await swarmInfo(context);
       // The Docker CLI prints only the top-level Warnings field, so copy the warnings of the Swarm section there.
-      const { Warnings: own } = swarm;
+      const { Warnings: swarmWarnings } = swarm;
       const firewall = await firewallProblem(info);
       const added = [
-        ...(Array.isArray(own) ? own : []),
+        ...(Array.isArray(swarmWarnings) ? swarmWarnings : []),
         ...apiWarnings(context),
         ...engineWarnings(context, info),
         ...(firewall === undefined ? [] : [`WARNING: ${firewall}`]),
@@ -85,25 +85,25 @@ export const INFO_ROUTES = [
   }),
 ];
 
-async function ping(c: Context, { ports, engine }: ApiContext): Promise<Response> {
+async function ping(c: Context, { deps, engine }: ApiContext): Promise<Response> {
   // Respond even if the engine is down: cluster routes still work, and clients need this to negotiate the API version.
-  const answer = await engine.request("/_ping").catch((error: unknown) => {
+  const response = await engine.request("/_ping").catch((error: unknown) => {
     if (error instanceof ClusterError) return undefined;
     throw error;
   });
   c.header("Cache-Control", "no-cache, no-store, must-revalidate");
   c.header("Pragma", "no-cache");
   c.header("Content-Type", "text/plain; charset=utf-8");
-  const builder = answer?.headers.get("builder-version");
+  const builder = response?.headers.get("builder-version");
   if (builder) c.header("Builder-Version", builder);
   if (!c.res.headers.has("Api-Version")) c.header("Api-Version", ENGINE_API_TESTED);
-  c.header("Swarm", swarmHeader(ports.localNode()));
+  c.header("Swarm", swarmHeader(deps.localNode()));
   return c.body("OK", 200);
 }
 
-function engineWarnings({ ports }: ApiContext, info: unknown): string[] {
-  if (ports.localNode().state === "inactive") return [];
-  const warnings = engineConfigWarnings(readEngineConfig(ports.engineSocket), info);
+function engineWarnings({ deps }: ApiContext, info: unknown): string[] {
+  if (deps.localNode().state === "inactive") return [];
+  const warnings = engineConfigWarnings(readEngineConfig(deps.engineSocket), info);
   return warnings.map((warning) => `WARNING: ${warning}`);
 }
 
@@ -130,9 +130,9 @@ function raftWarnings({ spec: { Raft } }: Cluster): string[] {
 }
 
 /** Warns about an expiring API certificate, on any node including workers and nodes outside a cluster. */
-function apiWarnings({ ports }: ApiContext): string[] {
-  const { apiCertificate } = ports.localNode();
-  const text = apiCertificate && certificateExpiryWarning(apiCertificate, ports.nowMs());
+function apiWarnings({ deps }: ApiContext): string[] {
+  const { apiCertificate } = deps.localNode();
+  const text = apiCertificate && certificateExpiryWarning(apiCertificate, deps.nowMs());
   return text === undefined ? [] : [`WARNING: ${text}`];
 }
 
@@ -146,7 +146,7 @@ function swarmHeader(node: LocalNode): string {
 }
 
 async function swarmInfo(context: ApiContext): Promise<Json> {
-  const node = context.ports.localNode();
+  const node = context.deps.localNode();
   const info: Json = {
     NodeID: node.nodeId ?? "",
     NodeAddr: node.nodeAddr ?? "",
@@ -160,7 +160,7 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
   };
   if (!node.isManager || node.state !== "active") return info;
   try {
-    const counts = await context.ports.read((view) => {
+    const counts = await context.deps.read((view) => {
       const cluster = view.cluster();
       const managers = view.nodes().filter((node) => node.managerAddr !== undefined).length;
       const warnings = [
@@ -190,24 +190,24 @@ async function swarmInfo(context: ApiContext): Promise<Json> {
  */
 function levelWarning(view: ClusterView): string {
   const old = oldManagers(view, OWN_LEVEL);
-  const why =
+  const reason =
     old.length > 0
       ? `${old.join(", ")} still ${old.length === 1 ? "runs" : "run"} an older version of shoal`
       : "it will be raised within a minute";
-  return `WARNING: The cluster is at feature level ${clusterLevel(view)}, but this version of shoal supports ${OWN_LEVEL}: ${why}.`;
+  return `WARNING: The cluster is at feature level ${clusterLevel(view)}, but this version of shoal supports ${OWN_LEVEL}: ${reason}.`;
 }
 
 /**
  * Returns a warning if many nodes became unreachable at the same time. The leader then delays rescheduling their tasks.
  */
 function massDisconnectWarnings(view: ClusterView): string[] {
-  const silent = massDisconnectedNodes(view);
-  if (silent.length === 0) return [];
-  const names = silent.slice(0, NAMES_MAX).map((node) => nodeName(node));
-  if (silent.length > names.length) names.push("others");
-  const what = `${silent.length} of ${view.nodes().length} nodes became unreachable at the same time (${names.join(", ")})`;
+  const unreachableNodes = massDisconnectedNodes(view);
+  if (unreachableNodes.length === 0) return [];
+  const names = unreachableNodes.slice(0, NAMES_MAX).map((node) => nodeName(node));
+  if (unreachableNodes.length > names.length) names.push("others");
+  const summary = `${unreachableNodes.length} of ${view.nodes().length} nodes became unreachable at the same time (${names.join(", ")})`;
   return [
-    `WARNING: ${what}. The fault may be on the leader's side: check the leader's network and load. The tasks of these nodes will not be rescheduled for ${MASS_DISCONNECT_HOLD_MS / 1_000} s.`,
+    `WARNING: ${summary}. The fault may be on the leader's side: check the leader's network and load. The tasks of these nodes will not be rescheduled for ${MASS_DISCONNECT_HOLD_MS / 1_000} s.`,
   ];
 }
 const NAMES_MAX = 5;

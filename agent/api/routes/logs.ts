@@ -26,9 +26,9 @@ export const LOG_ROUTES = [
   route({
     ...PROXY_ROUTES.serviceLogs,
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const options = logOptions((name) => c.req.query(name));
-      const target = await ports.read((view) => {
+      const target = await deps.read((view) => {
         const { id, spec } = findScopedService(view, c.req.param("id"));
         return { id, isTty: isTtyOf(spec.TaskTemplate) };
       });
@@ -39,9 +39,9 @@ export const LOG_ROUTES = [
   route({
     ...PROXY_ROUTES.taskLogs,
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const options = logOptions((name) => c.req.query(name));
-      const target = await ports.read((view) => {
+      const target = await deps.read((view) => {
         const { id, spec } = findScopedTask(view, c.req.param("id"));
         return { id, isTty: isTtyOf(spec) };
       });
@@ -57,7 +57,7 @@ async function streamLogs(
   target: { id: string; isTty: boolean },
   options: LogOptions,
 ): Promise<Response> {
-  const { ports } = context;
+  const { deps } = context;
   const open = openRequestsOf(context);
   if (open.count >= LOG_REQUESTS_MAX) {
     throw new ClusterError(
@@ -70,8 +70,8 @@ async function streamLogs(
   open.count += 1;
   let collection: LogCollection;
   try {
-    const { timestamps: _, ...wish } = options;
-    collection = await collectLogs(ports.logs, { ...wish, kind, id: target.id });
+    const { timestamps: _, ...request } = options;
+    collection = await collectLogs(deps.logs, { ...request, kind, id: target.id });
   } catch (error) {
     open.count -= 1;
     throw error;
@@ -80,7 +80,7 @@ async function streamLogs(
   const body = logBody(
     collection,
     format,
-    () => ports.nowMs(),
+    () => deps.nowMs(),
     () => {
       open.count -= 1;
     },
@@ -167,10 +167,10 @@ function logBody(
   nowMs: () => number,
   onEnd: () => void,
 ): ReadableStream<Uint8Array> {
-  let isOver = false;
+  let isClosed = false;
   const end = () => {
-    if (isOver) return;
-    isOver = true;
+    if (isClosed) return;
+    isClosed = true;
     collection.close();
     onEnd();
   };

@@ -58,7 +58,7 @@ const FILTERS = ["dangling", "driver", "id", "label", "name", "scope", "type"] a
  * The maximum number of attempts to create a network. An attempt fails if a concurrent request chose the same subnet or
  * VXLAN ID first.
  */
-const CREATE_TRIES_MAX = 20;
+const CREATE_ATTEMPTS_MAX = 20;
 
 const engineNetworkSchema = z.looseObject({
   Name: z.string(),
@@ -78,21 +78,21 @@ export const NETWORK_ROUTES = [
       const text = c.req.query("filters");
       const filters = parseFilters(text, FILTERS);
       const query = text === undefined ? "" : `?filters=${encodeURIComponent(text)}`;
-      const answer = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
+      const response = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
       // Relay the engine's error for filter values that it rejects.
-      if (answer.status !== 200) return relayResponse(c, answer);
-      const local = checkShape(await answer.json(), z.array(engineNetworkSchema));
+      if (response.status !== 200) return relayResponse(c, response);
+      const local = checkShape(await response.json(), z.array(engineNetworkSchema));
       const cluster = await readIfManager(context, (view) =>
         view
           .networks()
           .filter((network) => !network.predefined && matches(view, network, filters))
           .map((network) => {
-            const here = local.find((one) => clusterIdOf(one) === network.id);
-            return withEnableIpv4(c, renderAny(network, here));
+            const engineNetwork = local.find((candidate) => clusterIdOf(candidate) === network.id);
+            return withEnableIpv4(c, renderClusterNetwork(network, engineNetwork));
           }),
       );
-      const own = local.filter((network) => clusterIdOf(network) === undefined);
-      if (cluster) return c.json([...cluster, ...own]);
+      const engineOnly = local.filter((network) => clusterIdOf(network) === undefined);
+      if (cluster) return c.json([...cluster, ...engineOnly]);
       return c.json(local.map(asSeenByWorker));
     },
   }),
@@ -100,33 +100,33 @@ export const NETWORK_ROUTES = [
   route({
     ...PROXY_ROUTES.createNetwork,
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const text = await c.req.text();
       const request = parseBody(text, networkCreateSchema);
       if (!isClusterNetwork(request)) {
         requireAdmin("creating a local network");
         const taken = await readIfManager(context, (view) => view.networkByName(request.Name));
         if (taken && !taken.predefined) throw nameTaken(request.Name);
-        const answer = await forward(context, c, "/networks/create", text);
-        const isAgain =
-          answer.status === 409 && (await removeLeftoverBridge(context, request.Name));
-        return isAgain ? forward(context, c, "/networks/create", text) : answer;
+        const response = await forward(context, c, "/networks/create", text);
+        const shouldRetry =
+          response.status === 409 && (await removeLeftoverBridge(context, request.Name));
+        return shouldRetry ? forward(context, c, "/networks/create", text) : response;
       }
       rejectPredefinedName(request.Name);
       // This read throws on a worker. As in Swarm, the "not a manager" error takes precedence over validation errors.
-      await ports.read((view) => view.index);
+      await deps.read((view) => view.index);
       checkNetworkRequest(request);
       if (isLocalDriver(request)) await refuseUnknownDriver(context, request.Driver);
       await refuseLocalName(context, request.Name);
-      const id = newId(ports.random);
+      const id = newId(deps.random);
       return context.serialize(async () => {
-        for (let tries = 1; ; tries += 1) {
-          const object = await ports.read((view) => planNetwork(view, request, id));
+        for (let attempt = 1; ; attempt += 1) {
+          const object = await deps.read((view) => planNetwork(view, request, id));
           try {
             await propose(context, [{ type: "create", table: "network", object }]);
             return c.json({ Id: id, Warning: networkRequestWarnings(request).join("\n") }, 201);
           } catch (error) {
-            if (!isCollision(error) || tries >= CREATE_TRIES_MAX) throw error;
+            if (!isCollision(error) || attempt >= CREATE_ATTEMPTS_MAX) throw error;
           }
         }
       });
@@ -145,42 +145,44 @@ export const NETWORK_ROUTES = [
       const scope = c.req.query("scope") ?? "";
       const isVerbose = parseFlag("verbose", c.req.query("verbose"));
       if (!["", "swarm", "local", "global"].includes(scope)) throw notFound(c.req.param("id"));
-      const found = await findAny(context, c.req.param("id"), scope);
+      const found = await findClusterOrLocalNetwork(context, c.req.param("id"), scope);
       if (found.type === "local") {
         const query = new URL(c.req.url).search;
-        const answer = await engine.request(
+        const response = await engine.request(
           `${versionPrefix(c.req.url)}/networks/${found.network.Id}${query}`,
         );
-        if (answer.status !== 200 || clusterIdOf(found.network) === undefined) {
-          return relayResponse(c, answer);
+        if (response.status !== 200 || clusterIdOf(found.network) === undefined) {
+          return relayResponse(c, response);
         }
-        return c.json(asSeenByWorker(checkShape(await answer.json(), engineNetworkSchema)));
+        return c.json(asSeenByWorker(checkShape(await response.json(), engineNetworkSchema)));
       }
       const bridge = found.bridge;
       if (isNodeLocal(found.network)) {
-        const answer = bridge && (await engine.request(`/networks/${bridge.Id}`));
-        const here =
-          answer?.status === 200 ? checkShape(await answer.json(), engineNetworkSchema) : undefined;
-        return c.json(withEnableIpv4(c, renderAny(found.network, here)));
+        const response = bridge && (await engine.request(`/networks/${bridge.Id}`));
+        const engineNetwork =
+          response?.status === 200
+            ? checkShape(await response.json(), engineNetworkSchema)
+            : undefined;
+        return c.json(withEnableIpv4(c, renderClusterNetwork(found.network, engineNetwork)));
       }
       const status = await statusOf(context, c, found.network);
       if (!bridge) return c.json({ ...withEnableIpv4(c, renderNetwork(found.network)), ...status });
       const containers = await localContainers(context, bridge.Id);
-      const shown = await renderWithLocalDetails(context, found.network, containers, isVerbose);
-      return c.json({ ...withEnableIpv4(c, shown), ...status });
+      const rendered = await renderWithLocalDetails(context, found.network, containers, isVerbose);
+      return c.json({ ...withEnableIpv4(c, rendered), ...status });
     },
   }),
 
   route({
     ...PROXY_ROUTES.removeNetwork,
     handler: async (c, context) => {
-      const { ports } = context;
-      const found = await findAny(context, c.req.param("id"), "");
+      const { deps } = context;
+      const found = await findClusterOrLocalNetwork(context, c.req.param("id"), "");
       if (found.type === "local") {
         requireAdmin("removing a local network");
         // If this is the local bridge of a cluster network, only a manager may remove it. On a worker, `read` throws
         // the "not a manager" error.
-        if (clusterIdOf(found.network) !== undefined) await ports.read((view) => view.index);
+        if (clusterIdOf(found.network) !== undefined) await deps.read((view) => view.index);
         await refuseConfigInUse(context, found.network);
         return forward(context, c, `/networks/${found.network.Id}`);
       }
@@ -194,10 +196,10 @@ function clusterIdOf(network: Pick<EngineNetwork, "Labels">): string | undefined
   return network.Labels?.[NETWORK_ID_LABEL];
 }
 
-/** Renders a cluster network. `here` is its counterpart in the local engine, if there is one. */
-function renderAny(network: Network, here: EngineNetwork | undefined): Json {
+/** Renders a cluster network. `engineNetwork` is its counterpart in the local engine, if there is one. */
+function renderClusterNetwork(network: Network, engineNetwork: EngineNetwork | undefined): Json {
   if (!isNodeLocal(network)) return renderNetwork(network);
-  return here ? renderLocalNetworkHere(here) : renderLocalNetwork(network);
+  return engineNetwork ? renderLocalNetworkHere(engineNetwork) : renderLocalNetwork(network);
 }
 
 /**
@@ -205,10 +207,10 @@ function renderAny(network: Network, here: EngineNetwork | undefined): Json {
  */
 const ENABLE_IPV4_SINCE = "1.48";
 
-function withEnableIpv4(c: Context, shown: Json): Json {
+function withEnableIpv4(c: Context, rendered: Json): Json {
   const { version } = splitVersion(c.req.url);
-  const isTold = version !== undefined && !isOlder(version, ENABLE_IPV4_SINCE);
-  return isTold ? { EnableIPv4: true, ...shown } : shown;
+  const expectsField = version !== undefined && !isOlder(version, ENABLE_IPV4_SINCE);
+  return expectsField ? { EnableIPv4: true, ...rendered } : rendered;
 }
 
 /** Renders the network's address usage, which only managers know. */
@@ -245,11 +247,15 @@ type Candidate = { ids: string[]; name: string; found: Found };
  * its last container leaves.
  * @throws {ClusterError} with code `not-found` if no network matches, or `invalid-argument` if several match.
  */
-async function findAny(context: ApiContext, ref: string, scope: string): Promise<Found> {
+async function findClusterOrLocalNetwork(
+  context: ApiContext,
+  ref: string,
+  scope: string,
+): Promise<Found> {
   const isSwarmOnly = scope === "swarm";
   const read = (view: ClusterView) => view.networks();
   const cluster = isSwarmOnly
-    ? await context.ports.read(read)
+    ? await context.deps.read(read)
     : scope === "local"
       ? []
       : await readIfManager(context, read);
@@ -260,15 +266,15 @@ async function findAny(context: ApiContext, ref: string, scope: string): Promise
     // With scope=swarm, the lookup works even if the engine is down.
     if (!isSwarmOnly || !(error instanceof ClusterError)) throw error;
   }
-  const own = local.filter((network) => clusterIdOf(network) === undefined);
-  const candidates: Candidate[] = (isSwarmOnly ? [] : own).map((network) => ({
+  const engineOnly = local.filter((network) => clusterIdOf(network) === undefined);
+  const candidates: Candidate[] = (isSwarmOnly ? [] : engineOnly).map((network) => ({
     ids: [network.Id],
     name: network.Name,
     found: { type: "local", network },
   }));
   if (cluster) {
     for (const network of cluster) {
-      const bridge = local.find((one) => clusterIdOf(one) === network.id);
+      const bridge = local.find((candidate) => clusterIdOf(candidate) === network.id);
       candidates.push({
         ids: bridge ? [network.id, bridge.Id] : [network.id],
         name: network.predefined && !isSwarmOnly ? "" : network.spec.Name,
@@ -297,10 +303,10 @@ function choose(candidates: readonly Candidate[], ref: string): Found {
   const [only] = matching;
   if (!only) throw notFound(ref);
   if (matching.length === 1) return only.found;
-  const how = byName.length > 0 ? "name" : "ID prefix";
+  const matchedBy = byName.length > 0 ? "name" : "ID prefix";
   throw new ClusterError(
     "invalid-argument",
-    `network ${ref} is ambiguous (${matching.length} matches found on ${how})`,
+    `network ${ref} is ambiguous (${matching.length} matches found on ${matchedBy})`,
   );
 }
 
@@ -319,10 +325,10 @@ async function clusterNetworksOfWorker(
     if (id === undefined) return [];
     return [{ ids: [network.Id, id], name: network.Name, found: { type: "local", network } }];
   });
-  if (context.ports.localNode().state !== "active") return bridges;
+  if (context.deps.localNode().state !== "active") return bridges;
   const byEngineId = local.find(({ Id }) => Id === ref);
   try {
-    const network = await context.ports.findNetwork(clusterIdOf(byEngineId ?? {}) ?? ref);
+    const network = await context.deps.findNetwork(clusterIdOf(byEngineId ?? {}) ?? ref);
     if (!network) return [];
     const bridge = bridges.find(({ ids }) => ids.includes(network.id));
     if (bridge) return [bridge];
@@ -344,11 +350,11 @@ async function renderWithLocalDetails(
   containers: LocalContainers | null,
   isVerbose: boolean,
 ): Promise<Json> {
-  const shown = renderNetwork(network);
-  return context.ports.read((view) => ({
-    ...shown,
+  const rendered = renderNetwork(network);
+  return context.deps.read((view) => ({
+    ...rendered,
     Containers: containers,
-    Labels: shown["Labels"] ?? {},
+    Labels: rendered["Labels"] ?? {},
     ...omitEmpty({ Peers: renderPeers(network, view) }),
     ...(isVerbose
       ? {
@@ -367,10 +373,10 @@ async function localContainers(
   bridgeId: string,
 ): Promise<LocalContainers | null> {
   const schema = z.looseObject({ Containers: containersSchema.nullish() });
-  const answer = await context.engine.request(`/networks/${bridgeId}`);
+  const response = await context.engine.request(`/networks/${bridgeId}`);
   // The bridge was removed after the list was read, so no local containers are attached.
-  if (answer.status === 404) return null;
-  return checkShape(await answer.json(), schema).Containers ?? {};
+  if (response.status === 404) return null;
+  return checkShape(await response.json(), schema).Containers ?? {};
 }
 
 /**
@@ -382,18 +388,18 @@ async function removeLeftoverBridge(context: ApiContext, name: string): Promise<
   const bridge = local.find((network) => network.Name === name);
   const id = bridge && clusterIdOf(bridge);
   if (id === undefined) return false;
-  const isThere =
+  const stillExists =
     (await readIfManager(context, (view) => view.network(id) !== undefined)) ??
     (await isKnownToManagers(context, id));
-  if (isThere) return false;
-  const answer = await context.engine.request(`/networks/${bridge?.Id}`, { method: "DELETE" });
-  return answer.ok;
+  if (stillExists) return false;
+  const response = await context.engine.request(`/networks/${bridge?.Id}`, { method: "DELETE" });
+  return response.ok;
 }
 
 /** Returns whether the network still exists. Assumes that it does if the managers are unreachable. */
-async function isKnownToManagers({ ports }: ApiContext, id: string): Promise<boolean> {
+async function isKnownToManagers({ deps }: ApiContext, id: string): Promise<boolean> {
   try {
-    return (await ports.findNetwork(id)) !== undefined;
+    return (await deps.findNetwork(id)) !== undefined;
   } catch (error) {
     if (error instanceof ClusterError) return true;
     throw error;
@@ -428,9 +434,10 @@ async function refuseConfigInUse(context: ApiContext, network: EngineNetwork): P
 
 async function refuseUnknownDriver(context: ApiContext, driver: string): Promise<void> {
   const info = checkShape(await context.engine.getJson("/info"), engineInfoSchema);
-  const known = info.Plugins?.Network ?? [];
+  const drivers = info.Plugins?.Network ?? [];
   // The engine lists plugins with their tags, but users may omit ":latest".
-  if (driver === "" || known.some((name) => name === driver || name === `${driver}:latest`)) return;
+  if (driver === "" || drivers.some((name) => name === driver || name === `${driver}:latest`))
+    return;
   throw new ClusterError("not-found", `plugin "${driver}" not found`);
 }
 

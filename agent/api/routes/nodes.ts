@@ -33,14 +33,14 @@ export const NODE_ROUTES = [
     role: "look",
     scope: "filtered",
     handler: async (c, context) => {
-      const { ports } = context;
-      const given = parseFilters(c.req.query("filters"), FILTERS);
+      const { deps } = context;
+      const rawFilters = parseFilters(c.req.query("filters"), FILTERS);
       const filters = new Map([
-        ...given,
-        ...enumFilterOf(given, "role", ["worker", "manager"]),
-        ...enumFilterOf(given, "membership", ["accepted", "pending"]),
+        ...rawFilters,
+        ...enumFilterOf(rawFilters, "role", ["worker", "manager"]),
+        ...enumFilterOf(rawFilters, "membership", ["accepted", "pending"]),
       ]);
-      const nodes = await ports.read((view) =>
+      const nodes = await deps.read((view) =>
         view.nodes().filter((node) => matches(node, filters)),
       );
       const raft = await raftStatus(context);
@@ -54,8 +54,8 @@ export const NODE_ROUTES = [
     role: "look",
     scope: "filtered",
     handler: async (c, context) => {
-      const { ports } = context;
-      const node = await ports.read((view) => findNode(view, c.req.param("id")));
+      const { deps } = context;
+      const node = await deps.read((view) => findNode(view, c.req.param("id")));
       return c.json(renderNode(node, await raftStatus(context)));
     },
   }),
@@ -66,7 +66,7 @@ export const NODE_ROUTES = [
     role: "steer",
     scope: "cluster",
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const version = parseVersion("node", c.req.query("version"));
       const parsed = await readBody(c, nodeSpecSchema);
       const spec: NodeSpec = {
@@ -79,7 +79,7 @@ export const NODE_ROUTES = [
       if (problem !== undefined) throw new ClusterError("invalid-argument", problem);
       let isOwnDemotion = false;
       const proposed = proposeWithRetry(context, async () => {
-        const node = await ports.read((view) => {
+        const node = await deps.read((view) => {
           const found = findNode(view, c.req.param("id"));
           if (found.spec.Role === "manager" && spec.Role === "worker")
             refuseLastManager(view, found);
@@ -91,16 +91,16 @@ export const NODE_ROUTES = [
           return found;
         });
         if (node.spec.Role === "manager" && spec.Role === "worker") {
-          refuseQuorumLoss(node, await ports.clusterStatus());
-          isOwnDemotion = node.id === ports.localNode().nodeId;
+          refuseQuorumLoss(node, await deps.clusterStatus());
+          isOwnDemotion = node.id === deps.localNode().nodeId;
         }
-        const ifVersion = ports.specVersions.seen(node, version);
+        const ifVersion = deps.specVersions.seen(node, version);
         return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
       });
       await proposed.catch((error: unknown) => {
         // Ignore the error if this manager has just demoted itself. It may stop being a manager before it receives the
         // confirmation of its own update.
-        if (!isOwnDemotion || ports.localNode().isManager) throw error;
+        if (!isOwnDemotion || deps.localNode().isManager) throw error;
       });
       return c.body(null, 200);
     },
@@ -112,10 +112,10 @@ export const NODE_ROUTES = [
     role: "steer",
     scope: "cluster",
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const force = isTruthy(c.req.query("force"));
       await proposeWithRetry(context, async () => {
-        const node = await ports.read((view) => findNode(view, c.req.param("id")));
+        const node = await deps.read((view) => findNode(view, c.req.param("id")));
         if (
           node.role === "manager" ||
           node.managerAddr !== undefined ||
@@ -148,7 +148,7 @@ export const NODE_ROUTES = [
  */
 async function raftStatus(context: ApiContext): Promise<RaftStatus | undefined> {
   try {
-    return await context.ports.clusterStatus();
+    return await context.deps.clusterStatus();
   } catch (error) {
     if (error instanceof ClusterError) return undefined;
     throw error;
@@ -167,29 +167,29 @@ function matches(node: NodeObject, filters: Filters): boolean {
 }
 
 /**
- * Validates a filter's values against the allowed `words`, and returns them in lower case. Swarm ignores the case of
- * these values.
+ * Validates a filter's values against `allowed`, and returns them in lower case. Swarm ignores the case of these
+ * values.
  * @throws {ClusterError} with code `invalid-argument` if a value is not allowed.
  */
 function enumFilterOf(
   filters: Filters,
   key: string,
-  words: readonly string[],
+  allowed: readonly string[],
 ): [string, string[]][] {
   const values = filters.get(key);
   if (!values) return [];
-  const unknown = values.find((value) => !words.includes(value.toLowerCase()));
+  const unknown = values.find((value) => !allowed.includes(value.toLowerCase()));
   if (unknown !== undefined) {
     throw new ClusterError("invalid-argument", `Invalid ${key} filter: '${unknown}'`);
   }
   return [[key, values.map((value) => value.toLowerCase())]];
 }
 
-function oneOf<W extends string>(field: string, value: string, words: readonly W[]): W {
+function oneOf<W extends string>(field: string, value: string, allowed: readonly W[]): W {
   // The value is case-insensitive, as in Swarm.
-  const word = words.find((word) => word === value.toLowerCase());
-  if (!word) throw new ClusterError("invalid-argument", `invalid ${field}: "${value}"`);
-  return word;
+  const match = allowed.find((match) => match === value.toLowerCase());
+  if (!match) throw new ClusterError("invalid-argument", `invalid ${field}: "${value}"`);
+  return match;
 }
 
 /**
@@ -231,11 +231,11 @@ function refuseQuorumLoss(node: NodeObject, raft: RaftStatus): void {
   // Demoting a node that is not a Raft voter cannot affect the quorum. A node that was just promoted is not a voter
   // yet.
   if (!voters.some((member) => member.nodeId === node.id)) return;
-  const rest = voters.filter((member) => member.nodeId !== node.id);
-  const reachable = rest.filter(
+  const remaining = voters.filter((member) => member.nodeId !== node.id);
+  const reachable = remaining.filter(
     (member) => member.nodeId === raft.leaderId || member.isReachable !== false,
   );
-  if (reachable.length >= majority(rest.length)) return;
+  if (reachable.length >= majority(remaining.length)) return;
   throw controlError(
     "failed-precondition",
     "can't remove member from the raft: this would result in a loss of quorum",

@@ -57,10 +57,10 @@ export function buildOpenApi(routes: readonly DocumentedRoute[]) {
 
 function renderOperation({ path, role }: RouteDeclaration, doc: OperationDoc): object {
   const { params = {}, query = {}, headers = {}, responses, ...rest } = doc;
-  const optional = (place: string, descriptions: Record<string, string>) =>
+  const optional = (location: string, descriptions: Record<string, string>) =>
     Object.entries(descriptions).map(([name, description]) => ({
       name,
-      in: place,
+      in: location,
       required: false,
       description,
       schema: STRING,

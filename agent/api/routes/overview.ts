@@ -32,7 +32,7 @@ const FAILURES_MAX = 5;
 const BATCHES_MAX = 10;
 const BATCH_TASKS_MAX = 20;
 
-const clusterCacheOf = perApp(({ ports }) => createClusterCache(ports));
+const clusterCacheOf = perApp(({ deps }) => createClusterCache(deps));
 
 export const OVERVIEW_ROUTES = [
   route({
@@ -53,11 +53,11 @@ export const OVERVIEW_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const known = c.req.header("if-none-match");
+      const clientEtag = c.req.header("if-none-match");
       const view = await clusterCacheOf(context)();
       const tag = `"${view.index}"`;
       c.header("ETag", tag);
-      return tag === known ? c.body(null, 304) : c.json(buildOverview(view));
+      return tag === clientEtag ? c.body(null, 304) : c.json(buildOverview(view));
     },
   }),
 ];
@@ -67,7 +67,7 @@ export function buildOverview(view: CachedView): Overview {
   const names = new Map(nodes.map((node) => [node.id, nodeName(node)]));
   const nameOf = (task: Task) =>
     `${task.serviceName}.${shownSlot(task) ?? names.get(task.nodeId ?? "") ?? "?"}`;
-  const picture: Overview = {
+  const overview: Overview = {
     index: view.index,
     nodes: nodes.map(summarizeNode),
     services: [],
@@ -79,16 +79,16 @@ export function buildOverview(view: CachedView): Overview {
       .filter(
         (task) => diedByItself(task) && !(isJob(service.spec) && task.status.state === "complete"),
       )
-      .toSorted((one, other) => other.status.atMs - one.status.atMs)
+      .toSorted((a, b) => b.status.atMs - a.status.atMs)
       .slice(0, FAILURES_MAX)
       .map((task) => summarizeFailure(task, nameOf(task), names.get(task.nodeId ?? "") ?? ""));
-    picture.services.push({ ...summarizeService(service, view, tasks, nameOf), failures });
+    overview.services.push({ ...summarizeService(service, view, tasks, nameOf), failures });
     for (const task of tasks) {
       if (shouldRun(task) || !isTaskDead(task.status.state))
-        picture.tasks.push(summarizeTask(task, nameOf(task)));
+        overview.tasks.push(summarizeTask(task, nameOf(task)));
     }
   }
-  return picture;
+  return overview;
 }
 
 function summarizeNode(node: NodeObject): OverviewNode {
@@ -147,26 +147,30 @@ function summarizeUpdate(
 ): OverviewUpdate | undefined {
   if (!updateStatus) return undefined;
   const { state, message, startedAtMs } = updateStatus;
-  const made = tasks.filter((task) => task.specVersion === specVersion);
-  const updated = made.filter((task) => task.status.state === "running" && shouldRun(task)).length;
-  const told = { state, message, startedAtMs, updated, total };
-  return state.endsWith("completed") ? told : { ...told, batches: batchesOf(made, nameOf) };
+  const newTasks = tasks.filter((task) => task.specVersion === specVersion);
+  const updated = newTasks.filter(
+    (task) => task.status.state === "running" && shouldRun(task),
+  ).length;
+  const progress = { state, message, startedAtMs, updated, total };
+  return state.endsWith("completed")
+    ? progress
+    : { ...progress, batches: batchesOf(newTasks, nameOf) };
 }
 
 /**
- * Groups the tasks that a rolling update created (`made`) into the batches in which they were rolled out. Slots are in
- * the same batch if their first new tasks have the same creation time.
+ * Groups the tasks that a rolling update created into the batches in which they were rolled out. Two replicas are in
+ * the same batch if the update created their first tasks at the same time.
  */
-function batchesOf(made: readonly Task[], nameOf: (task: Task) => string): OverviewBatch[] {
-  const slots = [...Map.groupBy(made.toSorted(compareTasks), slotKeyOf).values()];
+function batchesOf(newTasks: readonly Task[], nameOf: (task: Task) => string): OverviewBatch[] {
+  const slots = [...Map.groupBy(newTasks.toSorted(compareTasks), slotKeyOf).values()];
   const batches = Map.groupBy(slots, ([first]) => first?.createdAtMs ?? 0);
   return [...batches]
-    .toSorted(([one], [other]) => other - one)
+    .toSorted(([a], [b]) => b - a)
     .slice(0, BATCHES_MAX)
-    .map(([atMs, begun]) => {
-      const all = begun.flatMap((slot) => batchTaskOf(slot, nameOf));
-      const isBehind = ({ state }: OverviewBatchTask) => state !== "running";
-      const inOrder = [...all.filter(isBehind), ...all.filter((task) => !isBehind(task))];
+    .map(([atMs, batchSlots]) => {
+      const all = batchSlots.flatMap((slot) => batchTaskOf(slot, nameOf));
+      const isNotRunning = ({ state }: OverviewBatchTask) => state !== "running";
+      const inOrder = [...all.filter(isNotRunning), ...all.filter((task) => !isNotRunning(task))];
       return { atMs, count: all.length, tasks: inOrder.slice(0, BATCH_TASKS_MAX) };
     });
 }

@@ -46,9 +46,9 @@ async function digestOf(
   try {
     const headers =
       registryAuth === undefined ? {} : { "X-Registry-Auth": canonicalRegistryAuth(registryAuth) };
-    const answer = await engine.request(`/distribution/${reference}/json`, { headers });
-    if (answer.status !== 200) return undefined;
-    return distributionSchema.safeParse(await answer.json()).data?.Descriptor.digest;
+    const response = await engine.request(`/distribution/${reference}/json`, { headers });
+    if (response.status !== 200) return undefined;
+    return distributionSchema.safeParse(await response.json()).data?.Descriptor.digest;
   } catch (error) {
     if (error instanceof ClusterError || error instanceof SyntaxError) return undefined;
     throw error;

@@ -18,7 +18,7 @@ import { relayResponse } from "../request/pass-on.ts";
 
 const FILTERS = ["label", "label!", "until"] as const;
 
-const answerSchema = z.looseObject({ NetworksDeleted: z.array(z.string()).nullish() });
+const pruneResponseSchema = z.looseObject({ NetworksDeleted: z.array(z.string()).nullish() });
 const engineNetworkSchema = z.looseObject({
   Id: z.string(),
   Name: z.string(),
@@ -32,18 +32,21 @@ export async function pruneNetworks(context: ApiContext, c: Context): Promise<Re
   const filters = readFilters(text);
   // Forward invalid filters, so that the engine reports the error.
   if (!filters) return relayResponse(c, await pruneEngine(context, text ?? ""));
-  const given = JSON.stringify({ ...Object.fromEntries(filters), "label!": [NETWORK_ID_LABEL] });
-  const untilMs = untilOf(filters, context.ports.nowMs());
-  if (untilMs === undefined) return relayResponse(c, await pruneEngine(context, given));
-  const isWanted = (labels: Labels | undefined, createdAtMs: number) =>
+  const engineFilters = JSON.stringify({
+    ...Object.fromEntries(filters),
+    "label!": [NETWORK_ID_LABEL],
+  });
+  const untilMs = untilOf(filters, context.deps.nowMs());
+  if (untilMs === undefined) return relayResponse(c, await pruneEngine(context, engineFilters));
+  const shouldPrune = (labels: Labels | undefined, createdAtMs: number) =>
     createdAtMs <= untilMs && matchesPruneLabels(filters, labels);
-  const cluster = await pruneCluster(context, isWanted);
+  const cluster = await pruneCluster(context, shouldPrune);
   let local: string[];
-  if (filters.has("label!")) local = await removeUnused(context, isWanted);
+  if (filters.has("label!")) local = await removeUnused(context, shouldPrune);
   else {
-    const answer = await pruneEngine(context, given);
-    if (answer.status !== 200) return relayResponse(c, answer);
-    local = checkShape(await answer.json(), answerSchema).NetworksDeleted ?? [];
+    const response = await pruneEngine(context, engineFilters);
+    if (response.status !== 200) return relayResponse(c, response);
+    local = checkShape(await response.json(), pruneResponseSchema).NetworksDeleted ?? [];
   }
   const names = [...cluster, ...local];
   return c.json({ NetworksDeleted: names.length > 0 ? names : null });
@@ -60,9 +63,9 @@ function readFilters(text: string | undefined): Filters | undefined {
 
 /** Returns the `until` filter in Unix milliseconds, or undefined if it is invalid or given more than once. */
 function untilOf(filters: Filters, nowMs: number): number | undefined {
-  const [text, ...more] = filters.get("until") ?? [];
+  const [text, ...extra] = filters.get("until") ?? [];
   if (text === undefined) return Number.POSITIVE_INFINITY;
-  return more.length > 0 ? undefined : parseTime(text, nowMs);
+  return extra.length > 0 ? undefined : parseTime(text, nowMs);
 }
 
 /** Applies the label filters. `label!` excludes a network only if it has all of the listed labels. */
@@ -71,14 +74,14 @@ function matchesPruneLabels(filters: Filters, labels: Labels | undefined): boole
   return matchesLabels(filters, "label", labels) && !isExcluded;
 }
 
-type IsWanted = (labels: Labels | undefined, createdAtMs: number) => boolean;
+type PrunePredicate = (labels: Labels | undefined, createdAtMs: number) => boolean;
 
-async function pruneCluster(context: ApiContext, isWanted: IsWanted): Promise<string[]> {
+async function pruneCluster(context: ApiContext, shouldPrune: PrunePredicate): Promise<string[]> {
   const networks = await readIfManager(context, (view) =>
     view
       .networks()
       .filter(({ predefined, spec }) => !predefined && !spec.Ingress)
-      .filter(({ spec, createdAtMs }) => isWanted(spec.Labels, createdAtMs)),
+      .filter(({ spec, createdAtMs }) => shouldPrune(spec.Labels, createdAtMs)),
   );
   const removed: string[] = [];
   for (const { id, spec } of networks ?? []) {
@@ -86,19 +89,20 @@ async function pruneCluster(context: ApiContext, isWanted: IsWanted): Promise<st
       await propose(context, [{ type: "remove", table: "network", id }]);
       removed.push(spec.Name);
     } catch (error) {
-      const isKept = error instanceof ClusterError && ["in-use", "not-found"].includes(error.code);
-      if (!isKept) throw error;
+      const isExpected =
+        error instanceof ClusterError && ["in-use", "not-found"].includes(error.code);
+      if (!isExpected) throw error;
     }
   }
   return removed;
 }
 
 /**
- * Removes unused local networks one by one. The engine's prune cannot be used, because it combines `label!` filters
- * with AND. It therefore cannot exclude both the labels that the user specified and the label on the bridges of cluster
- * networks.
+ * Removes unused local networks one by one. The engine's prune cannot be used, because it skips a network only if the
+ * network matches all `label!` filters. Here a network must be skipped if it has either the user's labels or the label
+ * of a cluster network's bridge.
  */
-async function removeUnused(context: ApiContext, isWanted: IsWanted): Promise<string[]> {
+async function removeUnused(context: ApiContext, shouldPrune: PrunePredicate): Promise<string[]> {
   const filters = encodeURIComponent('{"type":["custom"],"dangling":["true"]}');
   const networks = checkShape(
     await context.engine.getJson(`/networks?filters=${filters}`),
@@ -107,9 +111,9 @@ async function removeUnused(context: ApiContext, isWanted: IsWanted): Promise<st
   const removed: string[] = [];
   for (const { Id, Name, Created, ConfigOnly, Labels } of networks) {
     if (ConfigOnly || Labels?.[NETWORK_ID_LABEL] !== undefined) continue;
-    if (!isWanted(Labels ?? {}, Date.parse(Created))) continue;
-    const answer = await context.engine.request(`/networks/${Id}`, { method: "DELETE" });
-    if (answer.ok) removed.push(Name);
+    if (!shouldPrune(Labels ?? {}, Date.parse(Created))) continue;
+    const response = await context.engine.request(`/networks/${Id}`, { method: "DELETE" });
+    if (response.ok) removed.push(Name);
   }
   return removed;
 }

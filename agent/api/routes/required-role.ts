@@ -26,8 +26,8 @@ export async function requiredRole(
 ): Promise<Access> {
   const path = routedPath(request.target);
   const method = request.method === "HEAD" ? "GET" : request.method;
-  const found = findLoaded(method, path) ?? (await loadMatcher())(method, path);
-  const role = found?.role ?? "all";
+  const route = findLoaded(method, path) ?? (await loadMatcher())(method, path);
+  const role = route?.role ?? "all";
   // Require the admin role ("all") for an HTTP Upgrade on a route that viewers ("look") or operators ("run") may use.
   // After an Upgrade, the client could send arbitrary bytes.
   return request.wantsUpgrade && (role === "look" || role === "run") ? "all" : role;

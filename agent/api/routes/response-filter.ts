@@ -43,7 +43,7 @@ export function responseFilter(context: ApiContext): Hono {
     return filterJson((body, caller) =>
       checkShape(body, containersSchema)
         .filter(({ Names, Labels }) =>
-          isVisibleContainer(context.ports, caller, Names ?? [], Labels ?? {}),
+          isVisibleContainer(context.deps, caller, Names ?? [], Labels ?? {}),
         )
         .slice(0, limit),
     )(c, next);
@@ -67,8 +67,8 @@ export function responseFilter(context: ApiContext): Hono {
 }
 
 /**
- * Removes the `limit` parameter from a non-admin user's request and returns its value. The caller applies the limit
- * after it has filtered out hidden containers. The engine would apply the limit before that filtering.
+ * Removes the `limit` parameter from a non-admin user's request and returns its value. The limit must be applied after
+ * hidden containers are filtered out, so it cannot be left to the engine.
  */
 function takeLimit(c: Context): number | undefined {
   const caller = currentCaller();
@@ -98,8 +98,8 @@ function replaceBody(c: Context, body: unknown): void {
   c.res.headers.set("Content-Type", "application/json");
 }
 
-function visibleMembers(all: ClusterView) {
-  const view = scopedView(all);
+function visibleMembers(fullView: ClusterView) {
+  const view = scopedView(fullView);
   return {
     containers: new Set(view.tasks().flatMap(({ status }) => status.container?.id ?? [])),
     services: new Set(view.services().map(({ spec }) => spec.Name)),
@@ -118,62 +118,62 @@ async function redactError(context: ApiContext, c: Context): Promise<void> {
   // Two statuses need no redaction. A 404 message only repeats the name that the user sent. A 503 means that the
   // cluster state is unavailable.
   if ([404, 503].includes(c.res.status)) return;
-  const foreign = await readIfManager(context, foreignNames);
-  if (!foreign) return;
+  const hiddenNames = await readIfManager(context, foreignNames);
+  if (!hiddenNames) return;
   // Do not redact words that appear in the user's own request. Redacting such a word would reveal that a hidden object
   // has this name.
   const sent = `${c.req.url} ${c.req.method === "GET" ? "" : await c.req.text()}`;
-  for (const word of sent.match(WORD) ?? []) foreign.delete(word);
-  replaceBody(c, { message: redact(renderProblem(c.error).message, foreign) });
+  for (const word of sent.match(WORD) ?? []) hiddenNames.delete(word);
+  replaceBody(c, { message: redact(renderProblem(c.error).message, hiddenNames) });
 }
 
 /** Returns the names and ids of the objects that the caller cannot see. */
 export function foreignNames(view: ClusterView): Set<string> {
   if (!currentCaller()?.stacks) return new Set();
-  const namesIn = (one: ClusterView) =>
+  const namesIn = (source: ClusterView) =>
     new Set([
-      ...[...one.services(), ...one.networks(), ...one.secrets(), ...one.configs()].flatMap(
-        ({ id, spec }) => [id, spec.Name],
-      ),
-      ...one.tasks().flatMap((task) => [task.id, task.serviceName, taskName(task)]),
+      ...[
+        ...source.services(),
+        ...source.networks(),
+        ...source.secrets(),
+        ...source.configs(),
+      ].flatMap(({ id, spec }) => [id, spec.Name]),
+      ...source.tasks().flatMap((task) => [task.id, task.serviceName, taskName(task)]),
     ]);
   return namesIn(view).difference(namesIn(scopedView(view)));
 }
 
 /**
- * Replaces each name in `foreign` (objects that the caller may not see) with a placeholder. Also replaces task names
+ * Replaces each of `hiddenNames` (objects that the caller may not see) with a placeholder. Also replaces task names
  * derived from them, such as `bank_db.1`.
  */
-export function redact(text: string, foreign: ReadonlySet<string>): string {
+export function redact(text: string, hiddenNames: ReadonlySet<string>): string {
   return text.replace(WORD, (word) =>
-    foreign.has(word) || foreign.has(word.split(".")[0] ?? "") ? HIDDEN : word,
+    hiddenNames.has(word) || hiddenNames.has(word.split(".")[0] ?? "") ? HIDDEN : word,
   );
 }
 
 /** Filters a `shoal net doctor` report. Removes each finding that mentions an object outside the caller's stacks. */
-export async function filterNetReport(
-  { ports }: ApiContext,
-  report: NetReport,
-): Promise<NetReport> {
+export async function filterNetReport({ deps }: ApiContext, report: NetReport): Promise<NetReport> {
   if (!currentCaller()?.stacks) return report;
-  const foreign = await ports.read(foreignNames);
-  const isOwn = ({ about, seen, fix = "" }: NetFinding) =>
-    [about, seen, fix].every((text) => redact(text, foreign) === text);
+  const hiddenNames = await deps.read(foreignNames);
+  const isVisible = ({ about, seen, fix = "" }: NetFinding) =>
+    [about, seen, fix].every((text) => redact(text, hiddenNames) === text);
   return makeReport({
     ...report,
-    cluster: report.cluster.filter(isOwn),
-    nodes: report.nodes.map((node) => ({ ...node, findings: node.findings.filter(isOwn) })),
+    cluster: report.cluster.filter(isVisible),
+    nodes: report.nodes.map((node) => ({ ...node, findings: node.findings.filter(isVisible) })),
   });
 }
 
 /** Drops the connections to tasks outside the caller's stacks. */
 export async function filterConnections(
-  { ports }: ApiContext,
+  { deps }: ApiContext,
   nodes: NodeConnections[],
 ): Promise<NodeConnections[]> {
   if (!currentCaller()?.stacks) return nodes;
-  return ports.read((all) => {
-    const view = scopedView(all);
+  return deps.read((fullView) => {
+    const view = scopedView(fullView);
     return nodes.map((node) => ({
       ...node,
       ports: node.ports.filter(({ taskId }) => view.task(taskId)),
@@ -185,18 +185,18 @@ export async function filterConnections(
  * Removes the metrics of services outside the caller's stacks. A worker does not know which stack a service belongs to,
  * so it removes all per-service metrics for such a caller.
  */
-export function filterMetrics({ ports }: ApiContext, text: string): string {
+export function filterMetrics({ deps }: ApiContext, text: string): string {
   if (!currentCaller()?.stacks) return text;
-  let own = new Set<string>();
+  let visibleServices = new Set<string>();
   try {
     // Read this manager's local copy of the state, so that metrics stay available without a quorum.
-    own = ports.logs.readLocal((view) => visibleMembers(view).services);
+    visibleServices = deps.logs.readLocal((view) => visibleMembers(view).services);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
   }
-  const isOwn = (line: string) => {
+  const isVisible = (line: string) => {
     const service = /[{,]service="([^"]*)"/.exec(line)?.[1];
-    return service === undefined || own.has(service);
+    return service === undefined || visibleServices.has(service);
   };
-  return text.split("\n").filter(isOwn).join("\n");
+  return text.split("\n").filter(isVisible).join("\n");
 }

@@ -56,10 +56,10 @@ export const SERVICE_ROUTES = [
     path: "/services",
     role: "look",
     scope: "filtered",
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const filters = parseFilters(c.req.query("filters"), FILTERS);
       const withStatus = clientSupports(c, "1.41") && parseFlag("status", c.req.query("status"));
-      const services = await ports.read((view) =>
+      const services = await deps.read((view) =>
         view
           .services()
           .filter((service) => isServiceInScope(service) && matches(service, filters))
@@ -78,24 +78,24 @@ export const SERVICE_ROUTES = [
     role: "steer",
     scope: "label",
     handler: async (c, context) => {
-      const { ports } = context;
-      const { spec: given, warnings } = await readPinnedSpec(context, c);
-      const auth = sealedAuth(ports.vault, registryAuth(c));
-      const resolved = await readSpec(context, given, (view, spec) => {
+      const { deps } = context;
+      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
+      const auth = sealedAuth(deps.vault, registryAuth(c));
+      const resolved = await readSpec(context, requestedSpec, (view, spec) => {
         const name = spec.Name || freshName(view, context);
-        const named = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
-        validateServiceSpec(view, named);
+        const namedSpec = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
+        validateServiceSpec(view, namedSpec);
         if (view.serviceByName(name)) {
           throw controlError(
             "name-conflict",
             `name conflicts with an existing object: service ${name} already exists`,
           );
         }
-        warnings.push(...specWarnings(view, named));
-        return named;
+        warnings.push(...specWarnings(view, namedSpec));
+        return namedSpec;
       });
-      const id = newId(ports.random);
-      const nowMs = ports.nowMs();
+      const id = newId(deps.random);
+      const nowMs = deps.nowMs();
       await propose(context, [createServiceAction(id, resolved, nowMs)]);
       const firstMs = nextRunAfter(resolved, nowMs);
       if (firstMs !== undefined) {
@@ -112,9 +112,9 @@ export const SERVICE_ROUTES = [
     path: "/services/:id",
     role: "look",
     scope: "object",
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const insertDefaults = parseFlag("insertDefaults", c.req.query("insertDefaults"));
-      const service = await ports.read((view) =>
+      const service = await deps.read((view) =>
         renderService(findScopedService(view, c.req.param("id")), view, { insertDefaults }),
       );
       return c.json(service);
@@ -127,7 +127,7 @@ export const SERVICE_ROUTES = [
     role: "run",
     scope: "object",
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const version = parseVersion("service", c.req.query("version"));
       const rollback = c.req.query("rollback") ?? "";
       if (!["", "none", "previous"].includes(rollback)) {
@@ -136,34 +136,34 @@ export const SERVICE_ROUTES = [
       const ref = c.req.param("id");
       if (rollback === "previous") {
         await proposeWithRetry(context, () =>
-          ports.read((view) =>
-            rollbackAction(view, findScopedService(view, ref), version, ports.nowMs()),
+          deps.read((view) =>
+            rollbackAction(view, findScopedService(view, ref), version, deps.nowMs()),
           ),
         );
         return c.json({ Warnings: null });
       }
-      const { spec: given, warnings } = await readPinnedSpec(context, c);
-      const givenAuth = registryAuth(c);
-      const auth = sealedAuth(ports.vault, givenAuth);
+      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
+      const requestAuth = registryAuth(c);
+      const auth = sealedAuth(deps.vault, requestAuth);
       const authFrom = c.req.query("registryAuthFrom") || "spec";
-      let notes: string[] = [];
+      let updateWarnings: string[] = [];
       await proposeWithRetry(context, () =>
-        readSpec(context, given, (view, spec) => {
+        readSpec(context, requestedSpec, (view, spec) => {
           const service = findScopedService(view, ref);
           rejectImmutableChanges(service.spec, spec);
-          const withKept = keepShoalFields(spec, service.spec);
-          const kept = resolveContainerOptions(
+          const withOptions = keepShoalFields(spec, service.spec);
+          const newSpec = resolveContainerOptions(
             withAuth(
-              withKept,
-              sameAuth(ports.vault, service, givenAuth) ?? auth ?? keptAuth(service, authFrom),
+              withOptions,
+              sameAuth(deps.vault, service, requestAuth) ?? auth ?? keptAuth(service, authFrom),
             ),
           );
-          validateServiceSpec(view, kept, service);
-          notes = specWarnings(view, kept);
-          return updateAction(service, version, kept, ports.nowMs());
+          validateServiceSpec(view, newSpec, service);
+          updateWarnings = specWarnings(view, newSpec);
+          return updateAction(service, version, newSpec, deps.nowMs());
         }),
       );
-      const all = [...warnings, ...notes];
+      const all = [...warnings, ...updateWarnings];
       return c.json({ Warnings: all.length > 0 ? all : null });
     },
   }),
@@ -174,8 +174,8 @@ export const SERVICE_ROUTES = [
     role: "steer",
     scope: "object",
     handler: async (c, context) => {
-      const { ports } = context;
-      const service = await ports.read((view) => findScopedService(view, c.req.param("id")));
+      const { deps } = context;
+      const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
       await propose(context, [{ type: "remove", table: "service", id: service.id }]);
       return c.body(null, 200);
     },
@@ -184,8 +184,8 @@ export const SERVICE_ROUTES = [
 
 /** Returns whether the client uses at least this API version. A path without a version means the newest. */
 function clientSupports(c: Context, version: string): boolean {
-  const spoken = splitVersion(c.req.url).version;
-  return spoken === undefined || !isOlder(spoken, version);
+  const clientVersion = splitVersion(c.req.url).version;
+  return clientVersion === undefined || !isOlder(clientVersion, version);
 }
 
 /**
@@ -221,14 +221,14 @@ function matches(service: Service, filters: Filters): boolean {
   );
 }
 
-const NAME_TRIES_MAX = 20;
+const NAME_ATTEMPTS_MAX = 20;
 
 function freshName(view: ClusterView, context: ApiContext): string {
-  for (let tries = 0; tries < NAME_TRIES_MAX; tries += 1) {
-    const name = randomName(context.ports.random);
+  for (let attempt = 0; attempt < NAME_ATTEMPTS_MAX; attempt += 1) {
+    const name = randomName(context.deps.random);
     if (!view.serviceByName(name)) return name;
   }
-  return `service_${newId(context.ports.random)}`;
+  return `service_${newId(context.deps.random)}`;
 }
 
 /**
@@ -238,11 +238,11 @@ function freshName(view: ClusterView, context: ApiContext): string {
  */
 async function readSpec<T>(
   context: ApiContext,
-  given: ServiceSpec,
+  requestedSpec: ServiceSpec,
   use: (view: ClusterView, spec: ServiceSpec) => T,
 ): Promise<T> {
-  const result = await context.ports.read((view) => {
-    const { spec, unknown } = resolveNetworks(view, given);
+  const result = await context.deps.read((view) => {
+    const { spec, unknown } = resolveNetworks(view, requestedSpec);
     return unknown === undefined ? { value: use(view, spec) } : { unknown };
   });
   if ("value" in result) return result.value;
@@ -256,9 +256,9 @@ const localNetworkSchema = z.looseObject({
 
 async function unknownNetworkError(context: ApiContext, ref: string): Promise<ClusterError> {
   const notFound = new ClusterError("not-found", `network ${ref} not found`);
-  const answer = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
-  if (answer.status !== 200) return notFound;
-  const network = localNetworkSchema.safeParse(await answer.json());
+  const response = await context.engine.request(`/networks/${encodeURIComponent(ref)}`);
+  if (response.status !== 200) return notFound;
+  const network = localNetworkSchema.safeParse(await response.json());
   if (!network.success || network.data.Labels?.[NETWORK_ID_LABEL] !== undefined) return notFound;
   return new ClusterError(
     "forbidden",

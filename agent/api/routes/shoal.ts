@@ -41,13 +41,13 @@ export const SHOAL_ROUTES = [
         ),
       },
     },
-    handler: async (c, { ports, engine }) => {
-      const node = ports.localNode();
-      const raft = node.isManager ? await orError(() => ports.clusterStatus()) : undefined;
+    handler: async (c, { deps, engine }) => {
+      const node = deps.localNode();
+      const raft = node.isManager ? await orError(() => deps.clusterStatus()) : undefined;
       const version = await orError(() => engine.version());
-      const cluster = node.isManager ? await orError(() => ports.read(levelBody)) : undefined;
+      const cluster = node.isManager ? await orError(() => deps.read(levelBody)) : undefined;
       return c.json({
-        version: ports.version,
+        version: deps.version,
         node,
         level: {
           own: OWN_LEVEL,
@@ -95,22 +95,22 @@ export const SHOAL_ROUTES = [
         ),
       },
     },
-    handler: async (c, { ports }) => {
-      const [{ leaderId, members }, lines] = await Promise.all([
-        ports.clusterStatus(),
-        ports.managers(),
+    handler: async (c, { deps }) => {
+      const [{ leaderId, members }, reports] = await Promise.all([
+        deps.clusterStatus(),
+        deps.managers(),
       ]);
-      const names = await ports.read(
+      const names = await deps.read(
         (view) => new Map(view.nodes().map((node) => [node.id, nodeName(node)])),
       );
-      const backedUpAtMs = Math.max(0, ...lines.map(({ status }) => status?.backedUpAtMs ?? 0));
+      const backedUpAtMs = Math.max(0, ...reports.map(({ status }) => status?.backedUpAtMs ?? 0));
       const managers = members.map(({ nodeId, isLearner, isReachable }) => ({
         nodeId,
         name: names.get(nodeId) ?? nodeId,
         isLeader: nodeId === leaderId,
         isLearner,
         isReachable: nodeId === leaderId || isReachable !== false,
-        ...lines.find((line) => line.nodeId === nodeId),
+        ...reports.find((report) => report.nodeId === nodeId),
       }));
       return c.json({ managers, ...(backedUpAtMs === 0 ? {} : { backedUpAtMs }) });
     },
@@ -133,17 +133,17 @@ export const SHOAL_ROUTES = [
         },
       },
     },
-    handler: async (c, { ports }) => {
-      const bytes = await ports.backup();
-      const { clusterId: id = "" } = ports.localNode();
+    handler: async (c, { deps }) => {
+      const bytes = await deps.backup();
+      const { clusterId: id = "" } = deps.localNode();
       const entry = {
-        atMs: ports.nowMs(),
+        atMs: deps.nowMs(),
         type: "cluster",
         id,
         name: "default",
         text: "backup created",
       };
-      ports.writeEventLog({ ...entry, by: currentCaller()?.name ?? "root" });
+      deps.writeEventLog({ ...entry, by: currentCaller()?.name ?? "root" });
       c.header("Content-Type", "application/octet-stream");
       c.header("Cache-Control", "no-store");
       return c.body(new Uint8Array(bytes));
@@ -174,8 +174,8 @@ export const SHOAL_ROUTES = [
         503: "This node is already in a cluster",
       },
     },
-    handler: async (c, { ports }) => {
-      if (ports.localNode().state !== "inactive") {
+    handler: async (c, { deps }) => {
+      if (deps.localNode().state !== "inactive") {
         throw new ClusterError(
           "unavailable",
           'This node is already part of a swarm. To restore a backup, first leave with "docker swarm leave --force"',
@@ -194,7 +194,7 @@ export const SHOAL_ROUTES = [
           `invalid availability "${availability}": use active, pause or drain`,
         );
       }
-      const result = await ports.restore({
+      const result = await deps.restore({
         backup: new Uint8Array(await c.req.arrayBuffer()),
         ...(ListenAddr ? { ListenAddr } : {}),
         ...(AdvertiseAddr ? { AdvertiseAddr } : {}),
@@ -218,8 +218,8 @@ export const SHOAL_ROUTES = [
         200: json("The state of the keys. Contains no key material.", schemaRef("Vault")),
       },
     },
-    handler: async (c, { ports }) => {
-      return c.json(await ports.read((view) => vaultStatus(view, ports.vault)));
+    handler: async (c, { deps }) => {
+      return c.json(await deps.read((view) => vaultStatus(view, deps.vault)));
     },
   }),
 
@@ -233,8 +233,8 @@ export const SHOAL_ROUTES = [
       summary: "Start re-encrypting all secrets with a new key (managers only)",
       responses: { 200: "The rotation has started. GET /shoal/v1/vault reports its progress" },
     },
-    handler: async (c, { ports }) => {
-      await ports.rotateDataKey();
+    handler: async (c, { deps }) => {
+      await deps.rotateDataKey();
       return c.body(null, 200);
     },
   }),
@@ -253,26 +253,27 @@ export const SHOAL_ROUTES = [
         404: "No such service or task",
       },
     },
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const ref = c.req.param("ref");
-      const { report, published } = await ports.read((view) => {
-        const found = whyReport(view, ref, ports.nowMs());
+      const { report, published } = await deps.read((view) => {
+        const explanation = whyReport(view, ref, deps.nowMs());
         // Redact the names of other stacks' objects. Scheduler messages name the tasks that occupy a node's ports and
         // resources, and those tasks may belong to any stack.
-        const foreign = foreignNames(view);
-        for (const reason of found.pending
+        const hiddenNames = foreignNames(view);
+        for (const reason of explanation.pending
           .flatMap(({ nodes }) => nodes)
           .flatMap(({ reasons }) => reasons)) {
-          reason.text = redact(reason.text, foreign);
+          reason.text = redact(reason.text, hiddenNames);
         }
-        const service = found.kind === "service" ? view.service(found.id) : undefined;
-        return { report: found, published: service ? meshPortsOf(service) : [] };
+        const service = explanation.kind === "service" ? view.service(explanation.id) : undefined;
+        return { report: explanation, published: service ? meshPortsOf(service) : [] };
       });
       if (published.length > 0) {
-        const late = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
+        const timeout = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
         // If the network check fails or times out, return the report without port conflicts.
-        const seen = await Promise.race([orError(() => ports.netDoctor({})), late]);
-        if (seen && "value" in seen) report.notes.push(...listenerNotes(seen.value, published));
+        const diagnosis = await Promise.race([orError(() => deps.netDoctor({})), timeout]);
+        if (diagnosis && "value" in diagnosis)
+          report.notes.push(...listenerNotes(diagnosis.value, published));
       }
       return c.json(report);
     },
@@ -293,8 +294,8 @@ export const SHOAL_ROUTES = [
         503: "The port cannot be reached; the message gives the reason",
       },
     },
-    handler: async (_c, { ports }) => {
-      await ports.read((view) => view.index);
+    handler: async (_c, { deps }) => {
+      await deps.read((view) => view.index);
       throw new ClusterError(
         "invalid-argument",
         'Invalid port forwarding request: it needs a port number up to 65535 and the header "Upgrade: tcp". Use shoal forward',
@@ -321,9 +322,9 @@ export const SHOAL_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const node = c.req.query("node");
-      return c.json(await filterNetReport(context, await ports.netDoctor(node ? { node } : {})));
+      return c.json(await filterNetReport(context, await deps.netDoctor(node ? { node } : {})));
     },
   }),
 
@@ -343,8 +344,8 @@ export const SHOAL_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const { ports } = context;
-      const networks = await ports.read((view) =>
+      const { deps } = context;
+      const networks = await deps.read((view) =>
         [...openAddressPools(view).values()]
           .filter(({ network }) => isVisibleNetwork(network.spec.Labels))
           .map((pool) => ({
@@ -355,9 +356,7 @@ export const SHOAL_ROUTES = [
             free: freeCount(pool),
           })),
       );
-      const nodes = await orError(async () =>
-        filterConnections(context, await ports.connections()),
-      );
+      const nodes = await orError(async () => filterConnections(context, await deps.connections()));
       return c.json({
         networks,
         nodes: "value" in nodes ? nodes.value : [],
@@ -377,9 +376,9 @@ export const SHOAL_ROUTES = [
       responses: { 200: { description: "The metrics.", content: { "text/plain": {} } } },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-      return c.body(filterMetrics(context, await ports.metrics()));
+      return c.body(filterMetrics(context, await deps.metrics()));
     },
   }),
 ];

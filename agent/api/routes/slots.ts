@@ -64,8 +64,8 @@ export const SLOT_ROUTES = [
         400: "The service is not stateful",
       },
     },
-    handler: async (c, { ports }) =>
-      c.json(await ports.read((view) => listSlots(view, findStateful(view, c.req.param("id"))))),
+    handler: async (c, { deps }) =>
+      c.json(await deps.read((view) => listSlots(view, findStateful(view, c.req.param("id"))))),
   }),
 
   route({
@@ -95,15 +95,15 @@ export const SLOT_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const { Node, Force } = await readBody(c, moveSchema);
       await proposeWithRetry(context, () =>
-        ports.read((view) => {
+        deps.read((view) => {
           const service = findStateful(view, c.req.param("id"));
           const slot = parseSlot(service, c.req.param("slot"));
           const node = Node === "" ? undefined : findNode(view, Node);
           if (!node) refuseUnpinning(view, service, slot);
-          if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: ports.nowMs() });
+          if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: deps.nowMs() });
           return setSlots(service, moveSlot(service, slot, node?.id));
         }),
       );
@@ -128,12 +128,12 @@ export const SLOT_ROUTES = [
       },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       await proposeWithRetry(context, () =>
-        ports.read((view) => {
+        deps.read((view) => {
           const service = findStateful(view, c.req.param("id"));
           const slot = parseSlot(service, c.req.param("slot"));
-          refuseForgetting(view, service, slot);
+          refuseReleasing(view, service, slot);
           return setSlots(service, forgetSlot(service, slot));
         }),
       );
@@ -160,7 +160,9 @@ function findStateful(view: ClusterView, ref: string): Service {
  * node is down or drained.
  */
 function refuseUnpinning(view: ClusterView, service: Service, slot: number): void {
-  const task = view.tasksByService(service.id).find((one) => one.slot === slot && shouldRun(one));
+  const task = view
+    .tasksByService(service.id)
+    .find((candidate) => candidate.slot === slot && shouldRun(candidate));
   const node = view.node(task?.nodeId ?? "");
   if (!node || node.status.state === "down" || node.spec.Availability === "drain") return;
   throw new ClusterError(
@@ -175,38 +177,41 @@ function refuseUnpinning(view: ClusterView, service: Service, slot: number): voi
  */
 function refuseUnschedulableMove(
   view: ClusterView,
-  wish: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
+  move: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
 ): void {
-  const { service, slot, node, nowMs } = wish;
-  const wait = waitOf(view, service);
-  if (wait) {
+  const { service, slot, node, nowMs } = move;
+  const dependencyWait = waitOf(view, service);
+  if (dependencyWait) {
     throw new ClusterError(
       "failed-precondition",
-      `slot ${slot} of ${service.spec.Name} cannot move now: the new task would have to wait for a dependency (${wait.message}). Try again later, or use --force to move the slot anyway`,
+      `slot ${slot} of ${service.spec.Name} cannot move now: the new task would have to wait for a dependency (${dependencyWait.message}). Try again later, or use --force to move the slot anyway`,
     );
   }
-  const all = moveVerdicts(view, service, slot, nowMs);
-  const asked = node ? all.filter(({ nodeId }) => nodeId === node.id) : all;
-  if (asked.some(({ reasons }) => reasons.length === 0)) return;
-  const [nearest] = asked;
-  if (!nearest)
+  const verdicts = moveVerdicts(view, service, slot, nowMs);
+  const candidates = node ? verdicts.filter(({ nodeId }) => nodeId === node.id) : verdicts;
+  if (candidates.some(({ reasons }) => reasons.length === 0)) return;
+  const [best] = candidates;
+  if (!best)
     throw new ClusterError(
       "failed-precondition",
       `slot ${slot} of ${service.spec.Name} cannot move: no node is available. Check the nodes with "docker node ls"`,
     );
-  const { hostname } = nearest;
+  const { hostname } = best;
   const where = node ? `to ${hostname}` : `to any node; the best candidate is ${hostname}`;
-  const why = nearest.reasons.map(({ filter, text, fix }) => `${text} (${filter}: ${fix})`);
-  const open = all.filter(({ reasons }) => reasons.length === 0).map((one) => one.hostname);
-  const better = open.length > 0 ? `. Suitable nodes: ${open.slice(0, NAMES_MAX).join(", ")}` : "";
+  const details = best.reasons.map(({ filter, text, fix }) => `${text} (${filter}: ${fix})`);
+  const suitable = verdicts
+    .filter(({ reasons }) => reasons.length === 0)
+    .map((verdict) => verdict.hostname);
+  const suggestion =
+    suitable.length > 0 ? `. Suitable nodes: ${suitable.slice(0, NAMES_MAX).join(", ")}` : "";
   throw new ClusterError(
     "failed-precondition",
-    `slot ${slot} of ${service.spec.Name} cannot move ${where}: ${why.join("; ")}${better}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
+    `slot ${slot} of ${service.spec.Name} cannot move ${where}: ${details.join("; ")}${suggestion}. Use --force to move it anyway; its task stays pending until it can be scheduled`,
   );
 }
 
 /** Rejects releasing a slot that is in use or whose task may still be running. */
-function refuseForgetting(view: ClusterView, service: Service, slot: number): void {
+function refuseReleasing(view: ClusterView, service: Service, slot: number): void {
   const tasks = view.tasksByService(service.id);
   const { Name } = service.spec;
   if (desiredSlots(service, tasks).has(slot)) {
@@ -215,7 +220,7 @@ function refuseForgetting(view: ClusterView, service: Service, slot: number): vo
       `cannot release slot ${slot} of ${Name}: it is still in use. Scale the service down (docker service scale ${Name}=${slot - 1}), or move the slot to another node (${moveCommand(Name, slot)})`,
     );
   }
-  const task = tasks.find((one) => one.slot === slot);
+  const task = tasks.find((candidate) => candidate.slot === slot);
   if (!task) return;
   const node = view.node(task.nodeId ?? "");
   const where = node ? ` on ${nodeName(node)}, which is ${node.status.state}` : "";

@@ -30,10 +30,10 @@ import { route } from "./route.ts";
  * The maximum number of attempts at a deployment. An attempt can fail because the IP allocator concurrently updated one
  * of the services, or because another new network took the same subnet.
  */
-const DEPLOY_TRIES_MAX = 10;
+const DEPLOY_ATTEMPTS_MAX = 10;
 /**
- * A deployment is retried after these error codes, because a concurrent change can cause them. If the error is
- * permanent, the retry fails early, while it plans the deployment.
+ * A deployment is retried after these error codes, because a concurrent change can cause them. A permanent error does
+ * not loop: the next attempt fails while it plans the deployment, and planning errors are not retried.
  */
 const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   "version-conflict",
@@ -44,7 +44,7 @@ const RETRYABLE_CODES: ReadonlySet<string> = new Set([
   "in-use",
 ]);
 /** Maximum concurrent registry lookups. */
-const PINS_AT_ONCE = 8;
+const CONCURRENT_LOOKUPS_MAX = 8;
 /**
  * The maximum number of JSON values in a stack request body. Variables and referenced files count towards it. A Compose
  * file counts as one value, because it is sent as a string.
@@ -117,13 +117,13 @@ export const STACK_ROUTES = [
         200: json("The stacks and their states", { type: "array", items: schemaRef("Stack") }),
       },
     },
-    handler: async (c, { ports }) =>
+    handler: async (c, { deps }) =>
       c.json(
-        await ports.read((view) =>
+        await deps.read((view) =>
           view
             .stacks()
             .filter(({ spec }) => isStackInScope(spec.Name))
-            .map((one) => summary(view, one)),
+            .map((stack) => summary(view, stack)),
         ),
       ),
   }),
@@ -138,8 +138,8 @@ export const STACK_ROUTES = [
       summary: "Get a stack with its services, Compose files and revisions",
       responses: { 200: json("The stack", schemaRef("Stack")), 404: "No such stack" },
     },
-    handler: async (c, { ports }) =>
-      c.json(await ports.read((view) => details(view, findStack(view, c.req.param("name"))))),
+    handler: async (c, { deps }) =>
+      c.json(await deps.read((view) => details(view, findStack(view, c.req.param("name"))))),
   }),
 
   route({
@@ -153,12 +153,16 @@ export const STACK_ROUTES = [
       params: { number: { schema: { type: "integer" } } },
       responses: { 200: "The revision's number, time, files and specs" },
     },
-    handler: async (c, { ports }) =>
+    handler: async (c, { deps }) =>
       c.json(
-        await ports.read((view) => {
+        await deps.read((view) => {
           const stack = findStack(view, c.req.param("name"));
-          const found = findRevision(stack, c.req.param("number"));
-          return { ...summarizeRevision(found), Files: filesOf(found.files), Model: found.model };
+          const revision = findRevision(stack, c.req.param("number"));
+          return {
+            ...summarizeRevision(revision),
+            Files: filesOf(revision.files),
+            Model: revision.model,
+          };
         }),
       ),
   }),
@@ -178,8 +182,8 @@ export const STACK_ROUTES = [
     handler: async (c, context) => {
       const name = c.req.param("name");
       const request = await readRequest(c);
-      const wanted = await fromFiles(context, name, request);
-      return c.json(renderPlan(await makePlan(context, name, wanted, request)));
+      const desired = await fromFiles(context, name, request);
+      return c.json(renderPlan(await makePlan(context, name, desired, request)));
     },
   }),
 
@@ -203,8 +207,8 @@ export const STACK_ROUTES = [
     handler: async (c, context) => {
       const name = c.req.param("name");
       const request = await readRequest(c);
-      const wanted = await fromFiles(context, name, request);
-      return c.json(await deploy(context, name, wanted, request));
+      const desired = await fromFiles(context, name, request);
+      return c.json(await deploy(context, name, desired, request));
     },
   }),
 
@@ -237,27 +241,27 @@ export const STACK_ROUTES = [
       responses: { 200: PLAN_RESPONSE },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const name = c.req.param("name");
       const { RegistryAuth } = parseBody((await c.req.text()) || "{}", rollbackSchema);
-      const wanted = await ports.read((view): DesiredStack => {
+      const desired = await deps.read((view): DesiredStack => {
         const stack = findStack(view, name);
-        const found = findRevision(stack, c.req.query("revision") || previousOf(stack));
-        const { files, model, number: repeats } = found;
+        const revision = findRevision(stack, c.req.query("revision") || previousOf(stack));
+        const { files, model, number: repeats } = revision;
         const data = { secrets: new Map(), configs: new Map() };
         return {
           files,
           model,
           repeats,
           data,
-          images: new Map(Object.entries(found.images)),
+          images: new Map(Object.entries(revision.images)),
           warnings: [],
         };
       });
       const options = { Prune: true, ResolveImage: "changed", Token: "", RegistryAuth } as const;
       const isPlan = parseFlag("plan", c.req.query("plan"));
-      if (isPlan) return c.json(renderPlan(await makePlan(context, name, wanted, options)));
-      return c.json(await deploy(context, name, wanted, options));
+      if (isPlan) return c.json(renderPlan(await makePlan(context, name, desired, options)));
+      return c.json(await deploy(context, name, desired, options));
     },
   }),
 
@@ -273,11 +277,11 @@ export const STACK_ROUTES = [
       responses: { 204: "The stack was removed" },
     },
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const name = c.req.param("name");
       await planAndPropose(context, async () => async () => ({
-        actions: await ports.read((view) => removal(view, findStack(view, name))),
-        answer: undefined,
+        actions: await deps.read((view) => removalActions(view, findStack(view, name))),
+        response: undefined,
       }));
       return c.body(null, 204);
     },
@@ -307,25 +311,25 @@ async function readRequest(c: Context): Promise<StackRequest> {
 }
 
 async function fromFiles(
-  { ports }: ApiContext,
+  { deps }: ApiContext,
   stack: string,
   request: StackRequest,
 ): Promise<DesiredStack> {
   const files = request.Files.map(({ Name: name, Text: text }) => ({ name, text }));
-  const { model, warnings } = await ports.readCompose({
+  const { model, warnings } = await deps.readCompose({
     stack,
     files,
     env: request.Env,
     contents: request.Contents,
   });
-  const bare = <T extends { Data: string }>({ Data: _data, ...rest }: T) => rest;
+  const withoutData = <T extends { Data: string }>({ Data: _data, ...rest }: T) => rest;
   const dataOf = (list: readonly { Name: string; Data: string }[]) =>
     new Map(list.map(({ Name, Data }) => [Name, Data]));
   const stored: StackModel = {
     ...model,
     networks: model.networks.map((network) => ({ ...network })),
-    secrets: model.secrets.map(bare),
-    configs: model.configs.map(bare),
+    secrets: model.secrets.map(withoutData),
+    configs: model.configs.map(withoutData),
   };
   return {
     files,
@@ -338,22 +342,22 @@ async function fromFiles(
 function findStack(view: ClusterView, name: string): Stack {
   const stack = view.stackByName(name);
   if (stack) return stack;
-  const isClients = view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === name);
+  const isFromOtherClient = view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === name);
   throw new ClusterError(
     "not-found",
-    isClients
+    isFromOtherClient
       ? `stack ${name} not found: its services were deployed by another client, such as docker stack deploy. Run "shoal stack deploy" with the same files to adopt them`
       : `stack ${name} not found`,
   );
 }
 
 function findRevision(stack: Stack, text: string): StackRevision {
-  const found = stack.revisions.find(({ number }) => String(number) === text);
-  if (found) return found;
-  const kept = stack.revisions.map(({ number }) => number).join(", ");
+  const revision = stack.revisions.find(({ number }) => String(number) === text);
+  if (revision) return revision;
+  const available = stack.revisions.map(({ number }) => number).join(", ");
   throw new ClusterError(
     "not-found",
-    `stack ${stack.spec.Name} has no revision ${JSON.stringify(text)}: the available revisions are ${kept}`,
+    `stack ${stack.spec.Name} has no revision ${JSON.stringify(text)}: the available revisions are ${available}`,
   );
 }
 
@@ -361,7 +365,9 @@ function findRevision(stack: Stack, text: string): StackRevision {
 function previousOf(stack: Stack): string {
   const textOf = ({ model, images }: StackRevision) => JSON.stringify([model, images]);
   const newest = stack.revisions.at(-1);
-  const before = stack.revisions.findLast((one) => newest && textOf(one) !== textOf(newest));
+  const before = stack.revisions.findLast(
+    (revision) => newest && textOf(revision) !== textOf(newest),
+  );
   if (before) return String(before.number);
   throw new ClusterError(
     "failed-precondition",
@@ -380,27 +386,33 @@ type Images = Awaited<ReturnType<typeof resolveImages>>;
 async function makePlan(
   context: ApiContext,
   name: string,
-  wanted: DesiredStack,
+  desired: DesiredStack,
   options: Options,
   images?: Images,
 ): Promise<StackPlan> {
-  const { ports } = context;
-  const found = images ?? (await imagesOf(context, wanted, options));
+  const { deps } = context;
+  const resolved = images ?? (await imagesOf(context, desired, options));
   const authOf = authsOf(options);
-  const wish: StackWish = { ...wanted, name, prune: options.Prune, images: found.images, authOf };
-  const plan = await ports.read((view) =>
-    planStack(view, wish, { random: ports.random, nowMs: ports.nowMs(), vault: ports.vault }),
+  const deployment: StackWish = {
+    ...desired,
+    name,
+    prune: options.Prune,
+    images: resolved.images,
+    authOf,
+  };
+  const plan = await deps.read((view) =>
+    planStack(view, deployment, { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault }),
   );
-  return { ...plan, warnings: [...wanted.warnings, ...found.warnings, ...plan.warnings] };
+  return { ...plan, warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings] };
 }
 
 async function imagesOf(
   context: ApiContext,
-  wanted: DesiredStack,
+  desired: DesiredStack,
   options: Options,
 ): Promise<Images> {
-  if (wanted.images) return { images: new Map(wanted.images), warnings: [] };
-  return resolveImages(context, wanted.model, options.ResolveImage, authsOf(options));
+  if (desired.images) return { images: new Map(desired.images), warnings: [] };
+  return resolveImages(context, desired.model, options.ResolveImage, authsOf(options));
 }
 
 function authsOf({ RegistryAuth }: Options) {
@@ -411,47 +423,48 @@ function authsOf({ RegistryAuth }: Options) {
 async function deploy(
   context: ApiContext,
   name: string,
-  wanted: DesiredStack,
+  desired: DesiredStack,
   options: Options,
 ): Promise<PlanResponse> {
   return planAndPropose(context, async () => {
-    const images = await imagesOf(context, wanted, options);
+    const images = await imagesOf(context, desired, options);
     return async () => {
-      const plan = await makePlan(context, name, wanted, options, images);
+      const plan = await makePlan(context, name, desired, options, images);
       if (options.Token !== "" && options.Token !== plan.token) {
         throw new ClusterError(
           "name-conflict",
           `Cannot deploy stack ${name}: plan ${options.Token} is out of date because the cluster or the files have changed. Create a new plan with "shoal stack plan" and deploy with its token`,
         );
       }
-      return { actions: plan.actions, answer: renderPlan(plan) };
+      return { actions: plan.actions, response: renderPlan(plan) };
     };
   });
 }
 
 /**
- * Computes changes and proposes them to Raft, retrying from the start after a conflict with a concurrent change.
- * `prepare` does the slow work and may run for several requests at once. It returns a function that computes the
- * changes. These functions run one at a time, so that concurrent deployments choose different subnets.
+ * Computes changes and proposes them to Raft. Starts over after a conflict with a concurrent change.
+ *
+ * `prepare` does the slow work, and may run for several requests at once. It returns a function that computes the
+ * changes. Only one such function runs at a time, so that concurrent deployments choose different subnets.
  */
 async function planAndPropose<T>(
   context: ApiContext,
-  prepare: () => Promise<() => Promise<{ actions: StoreAction[]; answer: T }>>,
+  prepare: () => Promise<() => Promise<{ actions: StoreAction[]; response: T }>>,
 ): Promise<T> {
-  for (let tries = 1; ; tries += 1) {
-    const make = await prepare();
+  for (let attempt = 1; ; attempt += 1) {
+    const buildChanges = await prepare();
     const outcome = await context.serialize(async () => {
-      const { actions, answer } = await make();
+      const { actions, response } = await buildChanges();
       try {
         if (actions.length > 0) await propose(context, actions);
-        return { answer };
+        return { response };
       } catch (error) {
         if (!(error instanceof ClusterError) || !RETRYABLE_CODES.has(error.code)) throw error;
-        return { refusal: error };
+        return { conflict: error };
       }
     });
-    if ("answer" in outcome) return outcome.answer;
-    if (tries >= DEPLOY_TRIES_MAX) throw outcome.refusal;
+    if ("response" in outcome) return outcome.response;
+    if (attempt >= DEPLOY_ATTEMPTS_MAX) throw outcome.conflict;
   }
 }
 
@@ -462,13 +475,13 @@ async function resolveImages(
   mode: ResolveImage,
   authOf: (spec: ServiceSpec) => string | undefined,
 ): Promise<{ images: Map<string, string>; warnings: string[] }> {
-  const known = await context.ports.read((view) =>
+  const currentSpecs = await context.deps.read((view) =>
     model.services.map(({ Name }) => view.serviceByName(Name)?.spec),
   );
   const images = new Map<string, string>();
   const warnings: string[] = [];
-  const asked = model.services.filter((spec, index) => {
-    const before = known[index];
+  const toResolve = model.services.filter((spec, index) => {
+    const before = currentSpecs[index];
     const isSame = before !== undefined && imageLabel(before) === imageLabel(spec);
     if (mode === "always" || (mode === "changed" && !isSame)) return true;
     // Keep the current digest: the tag may point to a different image by now.
@@ -480,8 +493,8 @@ async function resolveImages(
     images.set(spec.Name, pinned.spec.TaskTemplate.ContainerSpec.Image);
     warnings.push(...pinned.warnings.map((text) => text.replaceAll("\n", " ").trim()));
   };
-  for (let i = 0; i < asked.length; i += PINS_AT_ONCE) {
-    await Promise.all(asked.slice(i, i + PINS_AT_ONCE).map(pin));
+  for (let i = 0; i < toResolve.length; i += CONCURRENT_LOOKUPS_MAX) {
+    await Promise.all(toResolve.slice(i, i + CONCURRENT_LOOKUPS_MAX).map(pin));
   }
   return { images, warnings: [...new Set(warnings)] };
 }
@@ -496,7 +509,7 @@ function imageLabel(spec: ServiceSpec): string {
  * separately. The stack's networks, secrets and configs are removed later, once they are unused
  * (core/orchestrator/stack-reaper.ts).
  */
-function removal(view: ClusterView, stack: Stack): StoreAction[] {
+function removalActions(view: ClusterView, stack: Stack): StoreAction[] {
   const services = view
     .services()
     .filter(({ spec }) => spec.Labels?.[STACK_LABEL] === stack.spec.Name)
@@ -526,8 +539,9 @@ function summary(view: ClusterView, stack: Stack): StackSummary {
     UpdatedAt: goTime(stack.updatedAtMs),
     State: state,
     ServiceCount: services.length,
-    SettledCount: services.filter((one) => one.state === "running" || one.state === "completed")
-      .length,
+    SettledCount: services.filter(
+      (service) => service.state === "running" || service.state === "completed",
+    ).length,
   };
 }
 
@@ -554,15 +568,15 @@ function details(view: ClusterView, stack: Stack): StackDetails {
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
   return {
     ...summary(view, stack),
-    Services: stackStatus(view, stack).services.map((one) => ({
-      Name: one.name,
-      ...(one.id === undefined ? {} : { ID: one.id }),
-      Image: one.image,
-      State: one.state,
-      ...(one.reason === undefined ? {} : { Reason: one.reason }),
-      Running: one.running,
-      Desired: one.desired,
-      Completed: one.completed,
+    Services: stackStatus(view, stack).services.map((service) => ({
+      Name: service.name,
+      ...(service.id === undefined ? {} : { ID: service.id }),
+      Image: service.image,
+      State: service.state,
+      ...(service.reason === undefined ? {} : { Reason: service.reason }),
+      Running: service.running,
+      Desired: service.desired,
+      Completed: service.completed,
     })),
     Networks: names(newest?.model.networks),
     Secrets: names(newest?.model.secrets),

@@ -52,14 +52,14 @@ export const SWARM_ROUTES = [
     path: "/swarm/init",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const { Availability, ...body } = await readBody(c, initSchema);
-      const request: InitRequest = { ...body, ...chosen(Availability) } as InitRequest;
-      if (ports.localNode().state !== "inactive" && !request.ForceNewCluster) {
+      const request: InitRequest = { ...body, ...availabilityField(Availability) } as InitRequest;
+      if (deps.localNode().state !== "inactive" && !request.ForceNewCluster) {
         throw new ClusterError("unavailable", ALREADY_IN_SWARM);
       }
       if (!request.AdvertiseAddr && !request.ForceNewCluster) {
-        const { defaultAdvertiseAddr } = readEngineConfig(ports.engineSocket);
+        const { defaultAdvertiseAddr } = readEngineConfig(deps.engineSocket);
         if (defaultAdvertiseAddr !== undefined) request.AdvertiseAddr = defaultAdvertiseAddr;
       }
       const spec = request.Spec;
@@ -79,7 +79,7 @@ export const SWARM_ROUTES = [
         refuseUnknownRoot(ExternalCAs);
         request.Spec = { ...spec, CAConfig: { ...spec.CAConfig, ExternalCAs } };
       }
-      return c.json(await ports.init(request));
+      return c.json(await deps.init(request));
     },
   }),
 
@@ -88,16 +88,16 @@ export const SWARM_ROUTES = [
     path: "/swarm/join",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const { Availability, ...body } = await readBody(c, joinSchema);
-      if (ports.localNode().state !== "inactive") {
+      if (deps.localNode().state !== "inactive") {
         throw new ClusterError("unavailable", ALREADY_IN_SWARM);
       }
       if (body.RemoteAddrs.length === 0) {
         throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
       }
-      const request: JoinRequest = { ...body, ...chosen(Availability) };
-      await ports.join(request);
+      const request: JoinRequest = { ...body, ...availabilityField(Availability) };
+      await deps.join(request);
       return c.body(null, 200);
     },
   }),
@@ -107,8 +107,8 @@ export const SWARM_ROUTES = [
     path: "/swarm/leave",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
-      await ports.leave({ force: isTruthy(c.req.query("force")) });
+    handler: async (c, { deps }) => {
+      await deps.leave({ force: isTruthy(c.req.query("force")) });
       return c.body(null, 200);
     },
   }),
@@ -118,10 +118,10 @@ export const SWARM_ROUTES = [
     path: "/swarm",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
-      const cluster = await ports.read((view) => view.cluster());
+    handler: async (c, { deps }) => {
+      const cluster = await deps.read((view) => view.cluster());
       if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
-      const tokens = openTokens(ports.vault, cluster);
+      const tokens = openTokens(deps.vault, cluster);
       return c.json({
         ...clusterInfo(cluster),
         JoinTokens: { Worker: tokens.worker, Manager: tokens.manager },
@@ -135,7 +135,7 @@ export const SWARM_ROUTES = [
     role: "all",
     scope: "cluster",
     handler: async (c, context) => {
-      const { ports } = context;
+      const { deps } = context;
       const version = parseVersion("swarm", c.req.query("version"));
       const flag = (name: string) => parseGoBool(name, c.req.query(name));
       const rotateWorker = flag("rotateWorkerToken");
@@ -143,7 +143,7 @@ export const SWARM_ROUTES = [
       const rotateUnlockKey = flag("rotateManagerUnlockKey");
       const parsed = await readBody(c, clusterSpecSchema);
       await proposeWithRetry(context, async () => {
-        const cluster = await ports.read((view) => view.cluster());
+        const cluster = await deps.read((view) => view.cluster());
         if (!cluster) throw new ClusterError("unavailable", NOT_IN_SWARM);
         const entries = keptExternalCas(
           parsed.CAConfig,
@@ -151,25 +151,25 @@ export const SWARM_ROUTES = [
           cluster,
         );
         const spec = checkClusterSpec(parsed, cluster.spec, entries);
-        const ca = await planCaChange(parsed.CAConfig, entries, cluster, ports);
-        const token = () => makeJoinToken(cluster.rootCa.certificatePem, ports.random);
+        const ca = await planCaChange(parsed.CAConfig, entries, cluster, deps);
+        const token = () => makeJoinToken(cluster.rootCa.certificatePem, deps.random);
         const joinTokens = () =>
-          sealTokens(ports.vault, {
+          sealTokens(deps.vault, {
             worker: rotateWorker ? token() : cluster.joinTokens.worker,
             manager: rotateManager ? token() : cluster.joinTokens.manager,
           });
         const isLocked = spec.EncryptionConfig.AutoLockManagers;
-        const isNewKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
+        const needsUnlockKey = isLocked && (cluster.unlockKey === undefined || rotateUnlockKey);
         return {
           type: "update",
           table: "cluster",
           id: cluster.id,
-          ifVersion: ports.specVersions.seen(cluster, version),
+          ifVersion: deps.specVersions.seen(cluster, version),
           set: {
             spec,
             ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
             ...ca.set,
-            ...(isNewKey ? newUnlockKey(ports, cluster) : {}),
+            ...(needsUnlockKey ? newUnlockKey(deps, cluster) : {}),
           },
           unset: [...ca.unset, ...(isLocked ? [] : ["unlockKey"])],
         };
@@ -183,10 +183,10 @@ export const SWARM_ROUTES = [
     path: "/swarm/unlockkey",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
-      const cluster = await ports.read((view) => view.cluster());
+    handler: async (c, { deps }) => {
+      const cluster = await deps.read((view) => view.cluster());
       c.header("Cache-Control", "no-store");
-      return c.json({ UnlockKey: (cluster && openUnlockKey(ports.vault, cluster)) ?? "" });
+      return c.json({ UnlockKey: (cluster && openUnlockKey(deps.vault, cluster)) ?? "" });
     },
   }),
 
@@ -195,30 +195,30 @@ export const SWARM_ROUTES = [
     path: "/swarm/unlock",
     role: "all",
     scope: "cluster",
-    handler: async (c, { ports }) => {
+    handler: async (c, { deps }) => {
       const { UnlockKey } = await readBody(c, unlockSchema);
-      const local = ports.localNode();
+      const local = deps.localNode();
       if (local.state === "inactive") throw new ClusterError("unavailable", NOT_IN_SWARM);
       if (local.state !== "locked") {
         // On a worker, `read` throws the "not a manager" error.
-        if (!local.isManager) await ports.read((view) => view.index);
+        if (!local.isManager) await deps.read((view) => view.index);
         throw new ClusterError("name-conflict", NOT_LOCKED);
       }
-      await ports.unlock(parseUnlockKey(UnlockKey ?? ""));
+      await deps.unlock(parseUnlockKey(UnlockKey ?? ""));
       return c.body(null, 200);
     },
   }),
 ];
 
-function chosen(availability: NodeAvailability | "" | undefined): {
+function availabilityField(availability: NodeAvailability | "" | undefined): {
   Availability?: NodeAvailability;
 } {
   return availability ? { Availability: availability } : {};
 }
 
 /**
- * Creates a new unlock key. Also starts rotating the key that encrypts secrets, because anyone with the old unlock key
- * could have read that key.
+ * Creates a new unlock key. Also starts rotating the data key, which encrypts secrets, because anyone with the old
+ * unlock key could have read the data key.
  */
 function newUnlockKey(
   { vault, nowMs }: Pick<ApiDeps, "vault" | "nowMs">,
@@ -243,8 +243,8 @@ function refuseUnknownRoot(entries: readonly ExternalCa[]): void {
   );
 }
 
-function refuseSigningCa(wanted: CaConfigRequest | undefined): void {
-  if (!wanted?.SigningCACert && !wanted?.SigningCAKey) return;
+function refuseSigningCa(requested: CaConfigRequest | undefined): void {
+  if (!requested?.SigningCACert && !requested?.SigningCAKey) return;
   throw new ClusterError(
     "not-implemented",
     "a custom signing CA cannot be set at init: initialize the swarm first, then switch to it with docker swarm ca --rotate",
@@ -273,8 +273,9 @@ function checkClusterSpec(
     throw controlError("invalid-argument", "heartbeat time period cannot be a negative duration");
   }
   const periodMs = (parsed.Dispatcher?.HeartbeatPeriod ?? 0) / 1e6;
-  const isNew = parsed.Dispatcher?.HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod;
-  if (isNew && periodMs > 0 && periodMs < HEARTBEAT_PERIOD_MS_MIN) {
+  const hasPeriodChanged =
+    parsed.Dispatcher?.HeartbeatPeriod !== current.Dispatcher.HeartbeatPeriod;
+  if (hasPeriodChanged && periodMs > 0 && periodMs < HEARTBEAT_PERIOD_MS_MIN) {
     throw controlError(
       "invalid-argument",
       `heartbeat time period is too short: the minimum is ${HEARTBEAT_PERIOD_MS_MIN} ms`,

@@ -33,20 +33,20 @@ export const TASK_ROUTES = [
     path: "/tasks",
     role: "look",
     scope: "filtered",
-    handler: async (c, { ports }) => {
-      const given = parseFilters(c.req.query("filters"), FILTERS);
-      const states = given.get("desired-state");
+    handler: async (c, { deps }) => {
+      const rawFilters = parseFilters(c.req.query("filters"), FILTERS);
+      const states = rawFilters.get("desired-state");
       // States are case-insensitive, as in Swarm.
       const filters = states
-        ? new Map([...given, ["desired-state", states.map((state) => state.toLowerCase())]])
-        : given;
+        ? new Map([...rawFilters, ["desired-state", states.map((state) => state.toLowerCase())]])
+        : rawFilters;
       const unknown = states?.find(
         (state) => !Object.hasOwn(TASK_STATE_ORDER, state.toLowerCase()),
       );
       if (unknown !== undefined) {
         throw new ClusterError("invalid-argument", `Invalid desired-state filter: '${unknown}'`);
       }
-      const tasks = await ports.read((view) =>
+      const tasks = await deps.read((view) =>
         selectTasks(view, filters).map((task) => renderTask(task, view)),
       );
       return c.json(tasks);
@@ -58,8 +58,8 @@ export const TASK_ROUTES = [
     path: "/tasks/:id",
     role: "look",
     scope: "object",
-    handler: async (c, { ports }) => {
-      const task = await ports.read((view) =>
+    handler: async (c, { deps }) => {
+      const task = await deps.read((view) =>
         renderTask(findScopedTask(view, c.req.param("id")), view),
       );
       return c.json(task);

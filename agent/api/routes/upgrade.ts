@@ -9,7 +9,7 @@ import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
 const digest = z.string().regex(/^[0-9a-f]{64}$/, "expected a SHA-256 digest in hexadecimal");
-const exchangeSchema = z.object({
+const activateSchema = z.object({
   id: digest,
   sha256: digest,
   base: digest.exactOptional(),
@@ -89,7 +89,7 @@ export const UPGRADE_ROUTES = [
     },
     handler: async (c, context) => {
       const body: unknown = await c.req.json().catch(() => undefined);
-      await upgradeOf(context).activate(checkShape(body, exchangeSchema));
+      await upgradeOf(context).activate(checkShape(body, activateSchema));
       return c.json({}, 202);
     },
   }),
@@ -132,8 +132,8 @@ function upgradeOf({ upgrade }: ApiContext): HostUpgrade {
  * Rejects a request to upgrade another node. Normally the API proxy (../remote) forwards such a request to that node.
  * The request reaches this handler only if the local node is not a manager or is not ready yet.
  */
-async function rejectUnforwarded(_c: Context, { ports }: ApiContext): Promise<never> {
-  await ports.read((view) => view.index);
+async function rejectUnforwarded(_c: Context, { deps }: ApiContext): Promise<never> {
+  await deps.read((view) => view.index);
   throw new ClusterError(
     "unavailable",
     "Cannot upgrade other nodes yet: this manager is not ready; try again in a few seconds",

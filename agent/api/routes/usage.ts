@@ -28,18 +28,18 @@ export const USAGE_ROUTES = [
         ),
       },
     },
-    handler: async (c, { ports }) => {
-      const all = await ports.use({});
+    handler: async (c, { deps }) => {
+      const all = await deps.use({});
       const ref = c.req.query("service");
-      const nodes = ref === undefined ? all : await onlyService(ports, all, ref);
-      const own = new Set(
+      const nodes = ref === undefined ? all : await onlyService(deps, all, ref);
+      const visible = new Set(
         await visibleTasks(
-          ports,
+          deps,
           nodes.flatMap(({ tasks }) => tasks),
         ),
       );
       return c.json(
-        nodes.map((node) => ({ ...node, tasks: node.tasks.filter((task) => own.has(task)) })),
+        nodes.map((node) => ({ ...node, tasks: node.tasks.filter((task) => visible.has(task)) })),
       );
     },
   }),
@@ -54,11 +54,11 @@ export const USAGE_ROUTES = [
       summary: "Get a node's current resource usage and that of the last hours (managers only)",
       responses: { 200: USAGE_HISTORY },
     },
-    handler: async (c, { ports }) => {
-      const { id: nodeId } = await ports.read((view) => findNode(view, c.req.param("id")));
-      const [node] = await ports.use({ nodeId, past: "host" });
-      const own = await visibleTasks(ports, node?.tasks ?? []);
-      return c.json({ ...usageResponse(node, node?.host), tasks: own });
+    handler: async (c, { deps }) => {
+      const { id: nodeId } = await deps.read((view) => findNode(view, c.req.param("id")));
+      const [node] = await deps.use({ nodeId, past: "host" });
+      const visible = await visibleTasks(deps, node?.tasks ?? []);
+      return c.json({ ...usageResponse(node, node?.host), tasks: visible });
     },
   }),
 
@@ -72,11 +72,11 @@ export const USAGE_ROUTES = [
       summary: "Get a task's current resource usage and that of the last hours (managers only)",
       responses: { 200: USAGE_HISTORY },
     },
-    handler: async (c, { ports }) => {
-      const { id, nodeId } = await ports.read((view) => findScopedTask(view, c.req.param("id")));
+    handler: async (c, { deps }) => {
+      const { id, nodeId } = await deps.read((view) => findScopedTask(view, c.req.param("id")));
       if (nodeId === undefined)
         return c.json({ past: [], problem: "the task is not assigned to a node yet" });
-      const [node] = await ports.use({ nodeId, past: id });
+      const [node] = await deps.use({ nodeId, past: id });
       return c.json(
         usageResponse(
           node,
@@ -89,11 +89,11 @@ export const USAGE_ROUTES = [
 
 /** Drops the tasks that the caller may not see. */
 async function visibleTasks(
-  ports: ApiContext["ports"],
+  deps: ApiContext["deps"],
   tasks: readonly TaskUsage[],
 ): Promise<readonly TaskUsage[]> {
   if (!currentCaller()?.stacks) return tasks;
-  return ports.read((view) =>
+  return deps.read((view) =>
     tasks.filter(({ taskId }) => {
       const task = view.task(taskId);
       return task !== undefined && isTaskInScope(task);
@@ -107,11 +107,11 @@ async function visibleTasks(
  * ambiguous.
  */
 function onlyService(
-  ports: ApiContext["ports"],
+  deps: ApiContext["deps"],
   nodes: readonly NodeUsage[],
   ref: string,
 ): Promise<NodeUsage[]> {
-  return ports.read((view) => {
+  return deps.read((view) => {
     const { id } = findScopedService(view, ref);
     const taskIds = new Set(view.tasksByService(id).map((task) => task.id));
     return nodes.map((node) => ({

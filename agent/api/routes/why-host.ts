@@ -54,35 +54,39 @@ export function unreachableNodeNotes(
   nowMs: UnixMs,
 ): string[] {
   const byHost = Map.groupBy(tasks, (task) => unreachableNodeOf(view, task));
-  return [...byHost].flatMap(([node, here]) => {
-    const [first] = here;
+  return [...byHost].flatMap(([node, nodeTasks]) => {
+    const [first] = nodeTasks;
     if (!node || !first) return [];
-    const [what, are] =
-      here.length === 1 ? ["1 task is", "it is"] : [`${here.length} tasks are`, "they are"];
-    const isHome = pinnedNodeOf(view, service, first.slot, nowMs) === node.id;
+    const [subject, are] =
+      nodeTasks.length === 1
+        ? ["1 task is", "it is"]
+        : [`${nodeTasks.length} tasks are`, "they are"];
+    const isPinnedHere = pinnedNodeOf(view, service, first.slot, nowMs) === node.id;
     const rule =
       node.status.state === "down"
-        ? describeReschedulingRule(service, node, isHome && first)
+        ? describeReschedulingRule(service, node, isPinnedHere && first)
         : describeDownTimeout(node);
-    const end = rule ?? `${are} put back in service if the node returns`;
-    return [`${what} on ${nameOf(node)}, which is ${describeUnreachable(node)}: ${end}`];
+    const outlook = rule ?? `${are} put back in service if the node returns`;
+    return [`${subject} on ${nameOf(node)}, which is ${describeUnreachable(node)}: ${outlook}`];
   });
 }
 
 /** Returns a note for each node whose Docker Engine is down. Only the nodes of `tasks` are checked. */
 export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): string[] {
   const byNode = Map.groupBy(tasks, ({ nodeId = "" }) => view.node(nodeId));
-  return [...byNode].flatMap(([node, here]) => {
+  return [...byNode].flatMap(([node, nodeTasks]) => {
     const outage = engineOutageOf(node);
     if (!node || !outage || !mayServe(node)) return [];
-    const running = here.filter(({ status }) => status.state === "running" && !status.hasExited);
+    const running = nodeTasks.filter(
+      ({ status }) => status.state === "running" && !status.hasExited,
+    );
     const isHeld = (task: Task) =>
       shouldRun(task) && isTaskDead(task.status.state) && staysOnDisconnect(task.serviceLabels);
     return [
       [
         `On ${nameOf(node)}, the ${describeOutage(outage)}, so no task can start or stop there`,
         ...(running.length > 0 ? [`Tasks still running there: ${running.length}`] : []),
-        ...(here.some(isHeld)
+        ...(nodeTasks.some(isHeld)
           ? [`The node's tasks are not rescheduled (label ${WHEN_SILENT_LABEL}=stay)`]
           : []),
         `To fix this, ${outageRemedy(nameOf(node))}`,
@@ -94,12 +98,12 @@ export function engineOutageNotes(view: ClusterView, tasks: readonly Task[]): st
 /** Explains why a task's start is delayed. */
 export function delayOf(view: ClusterView, task: Task): string {
   const { serviceLabels: labels, serviceId, slot } = task;
-  const isForSilence =
+  const waitsForDisconnectedTask =
     stopsAfterMs(labels) !== undefined &&
     view
       .tasksByService(serviceId)
       .some((other) => other.slot === slot && isDisconnected(view, other));
-  return isForSilence
+  return waitsForDisconnectedTask
     ? `its previous node may still be running the old task until then (label ${WHEN_SILENT_LABEL}=${labels[WHEN_SILENT_LABEL]})`
     : "waiting for the service's restart delay";
 }
@@ -116,17 +120,17 @@ function describeDownTimeout({ spec, status }: NodeObject): string {
 
 /**
  * Explains why a service's tasks on a down node are not rescheduled immediately. Returns undefined if they are.
- * `atHome` is a stateful task that is pinned to that node, if there is one.
+ * `pinnedTask` is a stateful task that is pinned to that node, if there is one.
  */
 function describeReschedulingRule(
   { spec }: Service,
   node: NodeObject,
-  atHome: Task | false,
+  pinnedTask: Task | false,
 ): string | undefined {
   const { Labels: labels = {}, Name: name, TaskTemplate: template } = spec;
   const host = nameOf(node);
-  if (atHome) {
-    const move = `move the slot to another node without its data: ${moveCommand(name, atHome.slot)}`;
+  if (pinnedTask) {
+    const move = `move the slot to another node without its data: ${moveCommand(name, pinnedTask.slot)}`;
     const rule = Number.isFinite(replaceAfterMs(labels))
       ? `the slot moves to another node after ${labels[REPLACE_AFTER_LABEL]} (label ${REPLACE_AFTER_LABEL})`
       : `stateful tasks are not rescheduled (label ${STATEFUL_LABEL})`;

@@ -16,10 +16,10 @@ export function meshPortsOf(service: Service): number[] {
 
 /** Returns one warning for each node and published port on which a host process also listens. */
 export function listenerNotes(report: NetReport, ports: readonly number[]): string[] {
-  const wanted = new Set(ports.map((port) => `${port}/tcp`));
+  const portKeys = new Set(ports.map((port) => `${port}/tcp`));
   return report.nodes.flatMap(({ hostname, findings }) =>
     findings
-      .filter(({ check, about }) => check === "listeners" && wanted.has(about))
+      .filter(({ check, about }) => check === "listeners" && portKeys.has(about))
       .map(({ seen, fix }) => `${hostname}: ${seen}${fix === undefined ? "" : `: ${fix}`}`),
   );
 }

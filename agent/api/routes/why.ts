@@ -67,45 +67,52 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
   const found = serviceOrTask(view, ref);
   const { task } = found;
   const service = found.service ?? (task && view.service(task.serviceId));
-  const ofService = view.tasksByService(service?.id ?? task?.serviceId ?? "");
+  const serviceTasks = view.tasksByService(service?.id ?? task?.serviceId ?? "");
   // If the user asked about one task, include all tasks of the same slot. If that task has stopped, the user needs to
   // know about its replacement.
   const tasks = task
-    ? ofService.filter((one) => one.slot === task.slot && (task.slot > 0 || sameNode(one, task)))
-    : ofService;
-  const alive = tasks.filter((one) => shouldRun(one) && !isTaskDead(one.status.state));
-  const wanted = alive.filter((one) => !isDisconnected(view, one));
+    ? serviceTasks.filter(
+        (candidate) => candidate.slot === task.slot && (task.slot > 0 || sameNode(candidate, task)),
+      )
+    : serviceTasks;
+  const alive = tasks.filter(
+    (candidate) => shouldRun(candidate) && !isTaskDead(candidate.status.state),
+  );
+  const activeTasks = alive.filter((candidate) => !isDisconnected(view, candidate));
   const report: WhyReport = {
     kind: task ? "task" : "service",
     id: task?.id ?? service?.id ?? "",
     name: task ? taskName(task) : (service?.spec.Name ?? ""),
     summary: "",
     notes: [
-      ...notesOf(view, service, wanted, nowMs),
+      ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? oomNotes(service, tasks) : []),
-      ...partitionNotes(view, wanted),
+      ...partitionNotes(view, activeTasks),
     ],
     pending: [
-      ...pendingGroups(view, wanted, nowMs),
-      ...(service && !task ? ineligibleNodes(view, service, wanted, nowMs) : []),
+      ...pendingGroups(view, activeTasks, nowMs),
+      ...(service && !task ? ineligibleNodes(view, service, activeTasks, nowMs) : []),
     ],
-    underWay: wanted
-      .filter((one) => taskStateAtLeast(one.status.state, "assigned") && !isRunning(one))
-      .filter((one) => !unreachableNodeOf(view, one))
-      .map((one) => ({
-        task: taskName(one),
-        node: nodeOf(view, one),
-        state: one.status.state,
-        message: one.status.err ?? one.status.message,
-        since: goTime(one.status.atMs),
+    underWay: activeTasks
+      .filter(
+        (candidate) =>
+          taskStateAtLeast(candidate.status.state, "assigned") && !isRunning(candidate),
+      )
+      .filter((candidate) => !unreachableNodeOf(view, candidate))
+      .map((candidate) => ({
+        task: taskName(candidate),
+        node: nodeOf(view, candidate),
+        state: candidate.status.state,
+        message: candidate.status.err ?? candidate.status.message,
+        since: goTime(candidate.status.atMs),
       })),
     failures: failuresOf(view, tasks),
   };
   report.summary = task
-    ? taskSummary(view, task, wanted)
-    : serviceSummary(view, service, wanted, report);
+    ? taskSummary(view, task, activeTasks)
+    : serviceSummary(view, service, activeTasks, report);
   return report;
 }
 
@@ -143,9 +150,9 @@ function nodeOf(view: ClusterView, task: Task): string {
   return node ? nodeName(node) || node.id : task.nodeId;
 }
 
-function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs) {
+function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: UnixMs) {
   const groups = new Map<string, Task[]>();
-  for (const task of wanted) {
+  for (const task of activeTasks) {
     if (taskStateAtLeast(task.status.state, "assigned")) continue;
     // Group the tasks that the scheduler treats alike: those with the same spec version, target node, state and error.
     const key = [task.specVersion, task.nodeId ?? "", task.status.state, task.status.err ?? ""];
@@ -177,14 +184,14 @@ function pendingGroups(view: ClusterView, wanted: readonly Task[], nowMs: UnixMs
 function ineligibleNodes(
   view: ClusterView,
   service: Service,
-  wanted: readonly Task[],
+  activeTasks: readonly Task[],
   nowMs: UnixMs,
 ): WhyReport["pending"] {
   const { Mode: mode, Name: name } = service.spec;
   if (!mode.Global && !mode.GlobalJob) return [];
-  const served = new Set(wanted.map((task) => task.nodeId));
+  const nodesWithTask = new Set(activeTasks.map((task) => task.nodeId));
   const nodes = verdictsOn(view, hypotheticalTask(view, service, 0, nowMs), nowMs).filter(
-    ({ nodeId, reasons }) => reasons.length > 0 && !served.has(nodeId),
+    ({ nodeId, reasons }) => reasons.length > 0 && !nodesWithTask.has(nodeId),
   );
   if (nodes.length === 0) return [];
   return [
@@ -199,7 +206,7 @@ function ineligibleNodes(
 function notesOf(
   view: ClusterView,
   service: Service | undefined,
-  wanted: readonly Task[],
+  activeTasks: readonly Task[],
   nowMs: UnixMs,
 ): string[] {
   const notes: string[] = [];
@@ -217,18 +224,18 @@ function notesOf(
   if (runsAtMs !== undefined) {
     notes.push(`The next run is at ${goTime(runsAtMs)} (label ${SCHEDULE_LABEL})`);
   }
-  const nextSlot = nextWaitingSlot(service, wanted);
+  const nextSlot = nextWaitingSlot(service, activeTasks);
   if (nextSlot !== undefined) {
     notes.push(
       `Slot ${nextSlot} starts once all lower slots are running. Set the label ${ORDER_LABEL}=parallel to start them together`,
     );
   }
-  for (const [port, names] of closedPorts(wanted)) {
+  for (const [port, names] of closedPorts(activeTasks)) {
     notes.push(
       `Published port ${port} is closed in ${names.join(", ")}: check that the application listens on it, and not only on 127.0.0.1`,
     );
   }
-  for (const task of wanted) {
+  for (const task of activeTasks) {
     const { startAfterMs } = task;
     if (task.desiredState !== "ready" || startAfterMs === undefined || startAfterMs <= nowMs)
       continue;
@@ -251,9 +258,9 @@ function oomNotes({ spec }: Service, tasks: readonly Task[]): string[] {
 }
 
 /** Maps each published port to the running tasks that do not listen on it. */
-function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
+function closedPorts(activeTasks: readonly Task[]): Map<string, string[]> {
   const closed = new Map<string, string[]>();
-  for (const task of wanted.filter(isRunning)) {
+  for (const task of activeTasks.filter(isRunning)) {
     for (const { port, isOpen } of task.status.portsSeen ?? []) {
       if (isOpen || port === ANY_PORT) continue;
       closed.set(port, [...(closed.get(port) ?? []), taskName(task)]);
@@ -266,9 +273,9 @@ function closedPorts(wanted: readonly Task[]): Map<string, string[]> {
  * Returns a warning for each network of these tasks that is partitioned, meaning that some of its nodes cannot reach
  * each other.
  */
-function partitionNotes(view: ClusterView, wanted: readonly Task[]): string[] {
+function partitionNotes(view: ClusterView, activeTasks: readonly Task[]): string[] {
   const networks = new Set(
-    wanted.flatMap((task) => task.networks ?? []).map((one) => one.networkId),
+    activeTasks.flatMap((task) => task.networks ?? []).map((attachment) => attachment.networkId),
   );
   return partitionedNetworks(view)
     .filter(({ id }) => networks.has(id))
@@ -279,11 +286,15 @@ function partitionNotes(view: ClusterView, wanted: readonly Task[]): string[] {
  * For a stateful service whose replicas start in order, returns the first slot that is still waiting for lower-numbered
  * slots to run.
  */
-function nextWaitingSlot({ spec, slots }: Service, wanted: readonly Task[]): number | undefined {
+function nextWaitingSlot(
+  { spec, slots }: Service,
+  activeTasks: readonly Task[],
+): number | undefined {
   if (!isStateful(spec) || !isOrdered(spec.Labels)) return undefined;
   const replicas = replicasOf(spec) ?? 0;
   for (let number = 2; number <= replicas; number += 1) {
-    if (slots?.[number] === undefined && !wanted.some(({ slot }) => slot === number)) return number;
+    if (slots?.[number] === undefined && !activeTasks.some(({ slot }) => slot === number))
+      return number;
   }
   return undefined;
 }
@@ -306,29 +317,29 @@ function failuresOf(view: ClusterView, tasks: readonly Task[]): WhyReport["failu
     });
 }
 
-function taskSummary(view: ClusterView, task: Task, wanted: readonly Task[]): string {
+function taskSummary(view: ClusterView, task: Task, activeTasks: readonly Task[]): string {
   const { state, err, message } = task.status;
   const host = unreachableNodeOf(view, task);
-  const silence = host ? `, which is ${describeUnreachable(host)}` : "";
-  const where = task.nodeId === undefined ? "" : ` on ${nodeOf(view, task)}${silence}`;
-  const is = state === "failed" ? "has failed" : `${host ? "was" : "is"} ${state}`;
-  const what = `${taskName(task)} ${is}${where}: ${err ?? message}`;
-  const successor = wanted.find((one) => one.id !== task.id);
-  if (!isTaskDead(state) || !successor) return what;
-  return `${what}. It was replaced by ${taskName(successor)}, which is ${successor.status.state}`;
+  const unreachableNote = host ? `, which is ${describeUnreachable(host)}` : "";
+  const where = task.nodeId === undefined ? "" : ` on ${nodeOf(view, task)}${unreachableNote}`;
+  const stateText = state === "failed" ? "has failed" : `${host ? "was" : "is"} ${state}`;
+  const summary = `${taskName(task)} ${stateText}${where}: ${err ?? message}`;
+  const successor = activeTasks.find((candidate) => candidate.id !== task.id);
+  if (!isTaskDead(state) || !successor) return summary;
+  return `${summary}. It was replaced by ${taskName(successor)}, which is ${successor.status.state}`;
 }
 
 /** Summarizes a service, with the same task counts as `docker service ls`. */
 function serviceSummary(
   view: ClusterView,
   service: Service | undefined,
-  wanted: readonly Task[],
+  activeTasks: readonly Task[],
   report: WhyReport,
 ): string {
   if (!service) return "The service was removed";
   const name = service.spec.Name;
   const { RunningTasks, DesiredTasks } = serviceStatus(service, view);
-  const pendingCount = wanted.filter(
+  const pendingCount = activeTasks.filter(
     (task) => !taskStateAtLeast(task.status.state, "assigned"),
   ).length;
   const parts = [`${RunningTasks} of ${DesiredTasks} tasks of ${name} running`];

@@ -545,7 +545,7 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   const options: Record<string, unknown> = {
     ...fieldsOf(container.Shoal),
   };
-  for (const [name, { label, value }] of labelled(spec)) {
+  for (const [name, { label, value }] of readOptionLabels(spec)) {
     if (options[name] !== undefined) {
       rejectOption(
         `label ${label}`,
@@ -557,12 +557,12 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
   // The cast is safe because each value was validated against its option's kind.
   const resolved = options as ContainerOptions;
   checkConflicts(spec, resolved);
-  const isAny = Object.keys(options).length > 0;
+  const hasOptions = Object.keys(options).length > 0;
   return {
     ...spec,
     TaskTemplate: {
       ...template,
-      ContainerSpec: { ...container, ...(isAny ? { EngineOptions: resolved } : {}) },
+      ContainerSpec: { ...container, ...(hasOptions ? { EngineOptions: resolved } : {}) },
     },
   };
 }
@@ -573,12 +573,12 @@ export function resolveContainerOptions(spec: ServiceSpec): ServiceSpec {
  * to remove them.
  */
 export function keepShoalFields(spec: ServiceSpec, before: ServiceSpec): ServiceSpec {
-  const kept = before.TaskTemplate.ContainerSpec.Shoal;
+  const existing = before.TaskTemplate.ContainerSpec.Shoal;
   const container = spec.TaskTemplate.ContainerSpec;
-  if (container.Shoal !== undefined || kept === undefined) return spec;
+  if (container.Shoal !== undefined || existing === undefined) return spec;
   return {
     ...spec,
-    TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...container, Shoal: kept } },
+    TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: { ...container, Shoal: existing } },
   };
 }
 
@@ -601,7 +601,7 @@ export function applyContainerOptions(
     let parent = body as Record<string, unknown>;
     for (const key of path.slice(0, -1)) parent = parent[key] as Record<string, unknown>;
     const key = path.at(-1) ?? "";
-    parent[key] = joined(parent[key], value);
+    parent[key] = mergeValues(parent[key], value);
   }
 }
 
@@ -610,7 +610,7 @@ export function applyContainerOptions(
  * @throws {ClusterError} with code `invalid-argument` if the engine's version is lower than `sinceEngine`.
  */
 export function requireEngine(
-  what: string,
+  subject: string,
   { sinceEngine }: { sinceEngine?: number },
   engineVersion: string | undefined,
 ): void {
@@ -618,44 +618,45 @@ export function requireEngine(
   if (sinceEngine === undefined || Number.isNaN(major) || major >= sinceEngine) return;
   throw new ClusterError(
     "invalid-argument",
-    `Cannot apply ${what}: it requires Docker Engine ${sinceEngine}, but this node has ${engineVersion}; upgrade the engine, or exclude the node with a constraint`,
+    `Cannot apply ${subject}: it requires Docker Engine ${sinceEngine}, but this node has ${engineVersion}; upgrade the engine, or exclude the node with a constraint`,
   );
 }
 
-function joined(before: unknown, value: unknown): unknown {
+function mergeValues(before: unknown, value: unknown): unknown {
   if (Array.isArray(before) && Array.isArray(value)) return [...before, ...value];
-  const areMaps = [before, value].every((one) => typeof one === "object" && !Array.isArray(one));
+  const areMaps = [before, value].every((item) => typeof item === "object" && !Array.isArray(item));
   return areMaps && before ? Object.assign({}, before, value) : value;
 }
 
-function fieldsOf(given: ContainerOptions | undefined): Record<string, unknown> {
-  for (const [name, value] of Object.entries(given ?? {})) {
+function fieldsOf(fields: ContainerOptions | undefined): Record<string, unknown> {
+  for (const [name, value] of Object.entries(fields ?? {})) {
     const row = Object.hasOwn(CONTAINER_OPTIONS, name)
       ? CONTAINER_OPTIONS[name as OptionName] // The cast is safe because Object.hasOwn() checked the name.
       : undefined;
-    const what = `ContainerSpec.Shoal.${name}`;
+    const subject = `ContainerSpec.Shoal.${name}`;
     if (!row) {
-      const near = nearestName(
+      const suggestion = nearestName(
         name,
         ROWS.map(([known]) => known),
       );
-      rejectOption(what, `unknown option${near ? `: did you mean ${near}?` : ""}`);
+      rejectOption(subject, `unknown option${suggestion ? `: did you mean ${suggestion}?` : ""}`);
     }
-    if (!row.kind.accepts(value)) rejectOption(what, `the value must be ${row.kind.syntax}`, value);
+    if (!row.kind.accepts(value))
+      rejectOption(subject, `the value must be ${row.kind.syntax}`, value);
   }
-  return { ...given };
+  return { ...fields };
 }
 
-type Labelled = Map<OptionName, { label: string; value: unknown }>;
+type LabelOptions = Map<OptionName, { label: string; value: unknown }>;
 
-function labelled(spec: ServiceSpec): Labelled {
+function readOptionLabels(spec: ServiceSpec): LabelOptions {
   const texts = new Map<OptionName, { label: string; suffix: string; text: string }[]>();
-  const places = [spec.Labels, spec.TaskTemplate.ContainerSpec.Labels];
-  for (const [place, labels] of places.entries()) {
+  const labelSets = [spec.Labels, spec.TaskTemplate.ContainerSpec.Labels];
+  for (const [setIndex, labels] of labelSets.entries()) {
     for (const [label, text] of Object.entries(labels ?? {})) {
       if (!label.startsWith(OPTION_LABEL_PREFIX)) continue;
-      if (place === 0 && isServiceLabel(label)) continue;
-      if (place === 1 && spec.Labels?.[label] !== undefined) {
+      if (setIndex === 0 && isServiceLabel(label)) continue;
+      if (setIndex === 1 && spec.Labels?.[label] !== undefined) {
         if (spec.Labels[label] === text) continue;
         rejectOption(
           `label ${label}`,
@@ -666,18 +667,18 @@ function labelled(spec: ServiceSpec): Labelled {
       texts.set(name, [...(texts.get(name) ?? []), { label, suffix, text }]);
     }
   }
-  const found: Labelled = new Map();
+  const options: LabelOptions = new Map();
   for (const [name, parts] of texts) {
     parts.sort((a, b) => a.suffix.localeCompare(b.suffix, "en", { numeric: true }));
     const { kind } = CONTAINER_OPTIONS[name];
     const label = parts.map((part) => part.label).join(", ");
-    const given = parts.map((part) => part.text);
-    const value = readLabel(kind, given);
+    const values = parts.map((part) => part.text);
+    const value = readLabel(kind, values);
     if (!kind.accepts(value))
-      rejectOption(`label ${label}`, `the value must be ${kind.syntax}`, given.join(" "));
-    found.set(name, { label, value });
+      rejectOption(`label ${label}`, `the value must be ${kind.syntax}`, values.join(" "));
+    options.set(name, { label, value });
   }
-  return found;
+  return options;
 }
 
 /**
@@ -706,18 +707,18 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
     );
   }
   if (!row) {
-    const why = Object.hasOwn(UNSUPPORTED_FLAGS, flagName)
+    const reason = Object.hasOwn(UNSUPPORTED_FLAGS, flagName)
       ? UNSUPPORTED_FLAGS[flagName]
       : undefined;
-    if (why !== undefined) rejectOption(`label ${label}`, why, text);
-    const near =
+    if (reason !== undefined) rejectOption(`label ${label}`, reason, text);
+    const suggestion =
       nearestName(
         rest,
         SERVICE_LABELS.map((known) => known.slice(OPTION_LABEL_PREFIX.length)),
       ) ?? nearestName(flagName, [...BY_LABEL.keys(), ...Object.keys(UNSUPPORTED_FLAGS)]);
     return rejectOption(
       `label ${label}`,
-      `unknown option (the prefix ${OPTION_LABEL_PREFIX} is reserved)${near ? `: did you mean ${OPTION_LABEL_PREFIX}${near}?` : ""}`,
+      `unknown option (the prefix ${OPTION_LABEL_PREFIX} is reserved)${suggestion ? `: did you mean ${OPTION_LABEL_PREFIX}${suggestion}?` : ""}`,
     );
   }
   if (dot >= 0 && !row[1].kind.isList) {
@@ -732,15 +733,19 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
 /** Rejects options that conflict with each other or with other fields of the spec. */
 function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
   const { ContainerSpec: container, Networks, Resources } = spec.TaskTemplate;
-  const what = (name: OptionName) =>
+  const optionName = (name: OptionName) =>
     `${name} (${OPTION_LABEL_PREFIX}${CONTAINER_OPTIONS[name].label})`;
-  for (const [name, { equivalentField: twin }] of ROWS) {
-    if (twin === undefined || options[name] === undefined || container[twin] === undefined)
+  for (const [name, { equivalentField: equivalent }] of ROWS) {
+    if (
+      equivalent === undefined ||
+      options[name] === undefined ||
+      container[equivalent] === undefined
+    )
       continue;
-    if (container[twin] !== options[name]) {
+    if (container[equivalent] !== options[name]) {
       rejectOption(
-        what(name),
-        `conflicts with ContainerSpec.${twin}=${JSON.stringify(container[twin])}: remove one of them`,
+        optionName(name),
+        `conflicts with ContainerSpec.${equivalent}=${JSON.stringify(container[equivalent])}: remove one of them`,
       );
     }
   }
@@ -749,21 +754,27 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
     ["MemorySwappiness", "MemorySwappiness"],
   ] as const) {
     if (options[name] === undefined || Resources?.[limit] === undefined) continue;
-    rejectOption(what(name), `Resources.${limit} sets the same option: remove one of them`);
+    rejectOption(optionName(name), `Resources.${limit} sets the same option: remove one of them`);
   }
   const memoryBytes = Resources?.Limits?.MemoryBytes;
   if (options.CpuQuota !== undefined || options.CpuPeriod !== undefined) {
     const name = options.CpuQuota === undefined ? "CpuPeriod" : "CpuQuota";
     if (Resources?.Limits?.NanoCPUs) {
-      rejectOption(what(name), "conflicts with the CPU limit (--limit-cpu): remove one of them");
+      rejectOption(
+        optionName(name),
+        "conflicts with the CPU limit (--limit-cpu): remove one of them",
+      );
     }
   }
   if (options.MemorySwap !== undefined) {
     if (!memoryBytes)
-      rejectOption(what("MemorySwap"), "the option requires a memory limit: set --limit-memory");
+      rejectOption(
+        optionName("MemorySwap"),
+        "the option requires a memory limit: set --limit-memory",
+      );
     if (options.MemorySwap !== -1 && options.MemorySwap < memoryBytes) {
       rejectOption(
-        what("MemorySwap"),
+        optionName("MemorySwap"),
         `the value covers memory plus swap, so it must be at least the memory limit of ${memoryBytes}`,
         options.MemorySwap,
       );
@@ -771,7 +782,7 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
   }
   if (memoryBytes && (options.MemoryReservation ?? 0) > memoryBytes) {
     rejectOption(
-      what("MemoryReservation"),
+      optionName("MemoryReservation"),
       `the value must not exceed the memory limit of ${memoryBytes}`,
       options.MemoryReservation,
     );
@@ -780,59 +791,62 @@ function checkConflicts(spec: ServiceSpec, options: ContainerOptions): void {
     // The engine only warns about this combination. shoal rejects it, because the container could exhaust the host's
     // memory.
     rejectOption(
-      what("OomKillDisable"),
+      optionName("OomKillDisable"),
       "the container could exhaust the node's memory: set --limit-memory",
     );
   }
   if (options.NetworkMode !== undefined) {
     if (Networks?.length) {
       rejectOption(
-        what("NetworkMode"),
+        optionName("NetworkMode"),
         "a network mode cannot be combined with networks: remove one of them",
       );
     }
     if (spec.EndpointSpec?.Ports?.length) {
       rejectOption(
-        what("NetworkMode"),
+        optionName("NetworkMode"),
         "a network mode cannot be combined with published ports: remove one of them",
       );
     }
   }
   if (options.Addresses) {
     if (spec.Mode.Replicated?.Replicas !== 1) {
-      rejectOption(what("Addresses"), "a static address requires replicated mode with one replica");
+      rejectOption(
+        optionName("Addresses"),
+        "a static address requires replicated mode with one replica",
+      );
     }
     if (
       spec.UpdateConfig?.Order === "start-first" ||
       spec.RollbackConfig?.Order === "start-first"
     ) {
       rejectOption(
-        what("Addresses"),
+        optionName("Addresses"),
         "the old and the new task cannot share a static address: use order stop-first",
       );
     }
     if (!Networks?.length) {
       rejectOption(
-        what("Addresses"),
+        optionName("Addresses"),
         "a static address requires an overlay network: attach one with --network",
       );
     }
   }
   if (options.UTSMode === "host" && (container.Hostname || options.Domainname)) {
     rejectOption(
-      what("UTSMode"),
+      optionName("UTSMode"),
       "the container uses the node's hostname: remove the hostname and domain name",
     );
   }
   if (options.MacAddress !== undefined && (spec.Mode.Replicated?.Replicas ?? 1) > 1) {
     rejectOption(
-      what("MacAddress"),
+      optionName("MacAddress"),
       "two tasks on one node would have the same MAC address: use one replica, or --mode global",
     );
   }
 }
 
-function rejectOption(what: string, why: string, value?: unknown): never {
-  const shown = value === undefined ? "" : `=${JSON.stringify(value)}`;
-  throw new ClusterError("invalid-argument", `Cannot use ${what}${shown}: ${why}`);
+function rejectOption(subject: string, reason: string, value?: unknown): never {
+  const valueText = value === undefined ? "" : `=${JSON.stringify(value)}`;
+  throw new ClusterError("invalid-argument", `Cannot use ${subject}${valueText}: ${reason}`);
 }

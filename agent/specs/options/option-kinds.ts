@@ -80,9 +80,9 @@ export function size(options: { hasUnlimited?: boolean } = {}): OptionKind<numbe
   };
 }
 
-export function word(pattern: RegExp, words: string): OptionKind<string> {
+export function word(pattern: RegExp, syntax: string): OptionKind<string> {
   return {
-    syntax: words,
+    syntax,
     isList: false,
     read: ([text = ""]) => text.trim(),
     accepts: (value) => typeof value === "string" && pattern.test(value),
@@ -95,11 +95,11 @@ export function word(pattern: RegExp, words: string): OptionKind<string> {
  */
 export function list(
   pattern: RegExp,
-  words: string,
+  syntax: string,
   options: { isSplit: boolean; mayBeEmpty?: boolean },
 ): OptionKind<string[]> {
   return {
-    syntax: words,
+    syntax,
     isList: true,
     read: (texts) => (options.isSplit ? texts.flatMap(splitList) : texts.filter(Boolean)),
     accepts: (value) =>
@@ -112,15 +112,15 @@ export function list(
 export function pairs(
   separator: "=" | ":",
   keyPattern: RegExp,
-  words: string,
+  syntax: string,
   options: { isSplit: boolean },
 ): OptionKind<Record<string, string>> {
   return {
-    syntax: words,
+    syntax,
     isList: true,
     read: (texts) => {
       const lines = options.isSplit ? texts.flatMap(splitList) : texts.filter(Boolean);
-      return Object.fromEntries(lines.map((line) => cut(line, separator)));
+      return Object.fromEntries(lines.map((line) => splitOnce(line, separator)));
     },
     accepts: (value) =>
       isObject(value) &&
@@ -143,10 +143,10 @@ export const ports: OptionKind<Record<string, Record<string, never>>> = {
     isObject(value) &&
     Object.keys(value).length > 0 &&
     Object.entries(value).every(
-      ([key, nothing]) =>
+      ([key, settings]) =>
         /^\d{1,5}(?:-\d{1,5})?\/(?:tcp|udp|sctp)$/.test(key) &&
-        isObject(nothing) &&
-        Object.keys(nothing).length === 0,
+        isObject(settings) &&
+        Object.keys(settings).length === 0,
     ),
 };
 
@@ -156,7 +156,9 @@ export const addresses: OptionKind<Record<string, string>> = {
   isList: true,
   read: (texts) =>
     Object.fromEntries(
-      texts.flatMap(splitList).map((text) => (text.includes("=") ? cut(text, "=") : ["", text])),
+      texts
+        .flatMap(splitList)
+        .map((text) => (text.includes("=") ? splitOnce(text, "=") : ["", text])),
     ),
   accepts: (value) =>
     isObject(value) &&
@@ -184,8 +186,8 @@ export const devices: OptionKind<DeviceMapping[]> = {
 };
 
 function readDevice(text: string): DeviceMapping {
-  const [host = "", second, third, ...more] = text.split(":");
-  if (more.length > 0) return invalidSyntax();
+  const [host = "", second, third, ...extra] = text.split(":");
+  if (extra.length > 0) return invalidSyntax();
   const isSecondPermissions = second !== undefined && PERMISSIONS.test(second);
   return {
     PathOnHost: host,
@@ -200,7 +202,7 @@ export function throttles(unit: "bytes" | "operations"): OptionKind<ThrottleDevi
     isList: true,
     read: (texts) =>
       texts.flatMap(splitList).map((text) => {
-        const [Path, rate] = cut(text, ":");
+        const [Path, rate] = splitOnce(text, ":");
         return { Path, Rate: unit === "bytes" ? readSize(rate) : readInteger(rate) };
       }),
     accepts: (value) =>
@@ -220,7 +222,7 @@ export const weights: OptionKind<WeightDevice[]> = {
   isList: true,
   read: (texts) =>
     texts.flatMap(splitList).map((text) => {
-      const [Path, weight] = cut(text, ":");
+      const [Path, weight] = splitOnce(text, ":");
       return { Path, Weight: readInteger(weight) };
     }),
   accepts: (value) =>
@@ -245,13 +247,14 @@ export const deviceRequests: OptionKind<DeviceRequest[]> = {
       value,
       (item) =>
         hasOnly(item, ["Driver", "Count", "DeviceIDs", "Capabilities", "Options"]) &&
-        isAbsentOr(item["Driver"], (one) => typeof one === "string") &&
-        isAbsentOr(item["Count"], (one) => isInteger(one) && one >= -1) &&
-        isAbsentOr(item["DeviceIDs"], (one) => isTexts(one)) &&
-        isAbsentOr(item["Capabilities"], (one) => Array.isArray(one) && one.every(isTexts)) &&
+        isAbsentOr(item["Driver"], (field) => typeof field === "string") &&
+        isAbsentOr(item["Count"], (field) => isInteger(field) && field >= -1) &&
+        isAbsentOr(item["DeviceIDs"], (field) => isTexts(field)) &&
+        isAbsentOr(item["Capabilities"], (field) => Array.isArray(field) && field.every(isTexts)) &&
         isAbsentOr(
           item["Options"],
-          (one) => isObject(one) && Object.values(one).every((text) => typeof text === "string"),
+          (field) =>
+            isObject(field) && Object.values(field).every((text) => typeof text === "string"),
         ),
     ),
 };
@@ -261,14 +264,14 @@ function readRequest(text: string): DeviceRequest {
   if (/^\d+$/.test(text)) return { Count: Number(text), Capabilities: [["gpu"]] };
   const request: DeviceRequest = {};
   const capabilities = new Set<string>();
-  for (const [key, value] of splitQuoted(text).map((field) => cut(field, "="))) {
+  for (const [key, value] of splitQuoted(text).map((field) => splitOnce(field, "="))) {
     const parts = value.split(",");
     if (key === "driver") request.Driver = value;
     else if (key === "count") request.Count = value === "all" ? -1 : readInteger(value);
     else if (key === "device") request.DeviceIDs = parts;
     else if (key === "capabilities") for (const part of parts) capabilities.add(part);
     else if (key === "options") {
-      request.Options = Object.fromEntries(parts.map((part) => cut(part, "=")));
+      request.Options = Object.fromEntries(parts.map((part) => splitOnce(part, "=")));
     } else invalidSyntax();
   }
   if (request.Count === undefined && request.DeviceIDs === undefined) request.Count = 1;
@@ -294,9 +297,9 @@ function splitList(text: string): string[] {
     .filter((item) => item !== "");
 }
 
-function cut(text: string, separator: string): [string, string] {
-  const at = text.indexOf(separator);
-  return at < 0 ? [text, ""] : [text.slice(0, at), text.slice(at + 1)];
+function splitOnce(text: string, separator: string): [string, string] {
+  const index = text.indexOf(separator);
+  return index < 0 ? [text, ""] : [text.slice(0, index), text.slice(index + 1)];
 }
 
 function isInteger(value: unknown): value is number {

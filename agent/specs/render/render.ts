@@ -80,7 +80,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     Engine: {},
     TLSInfo: {},
   };
-  const translated = behind && `behind NAT; local address ${node.dataPathAddr}`;
+  const natMessage = behind && `behind NAT; local address ${node.dataPathAddr}`;
   return {
     ...renderMeta(node),
     Spec: {
@@ -92,7 +92,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     Description: description,
     Status: omitEmpty({
       State: node.status.state,
-      Message: node.status.message || cut || translated,
+      Message: node.status.message || cut || natMessage,
       Addr: node.status.addr,
     }),
     ...(node.managerAddr === undefined
@@ -118,12 +118,12 @@ export function renderService(
   view: ClusterView,
   options: { insertDefaults: boolean },
 ): Json {
-  const shown = (spec: ServiceSpec) =>
+  const renderSpec = (spec: ServiceSpec) =>
     withEnumDefaults(redactServiceSpec(options.insertDefaults ? withDefaults(spec) : spec));
   const status = service.updateStatus;
   return {
     ...renderMeta(service),
-    Spec: shown(service.spec),
+    Spec: renderSpec(service.spec),
     ...(service.previousSpec
       ? { PreviousSpec: withEnumDefaults(redactServiceSpec(service.previousSpec)) }
       : {}),
@@ -196,11 +196,11 @@ function nameOfPort(
   specPorts: readonly PortConfig[],
 ): string | undefined {
   return specPorts.find(
-    (given) =>
-      given.TargetPort === port.TargetPort &&
-      (given.Protocol ?? "tcp") === port.Protocol &&
-      (given.PublishMode ?? "ingress") === port.PublishMode &&
-      (!given.PublishedPort || given.PublishedPort === port.PublishedPort),
+    (specPort) =>
+      specPort.TargetPort === port.TargetPort &&
+      (specPort.Protocol ?? "tcp") === port.Protocol &&
+      (specPort.PublishMode ?? "ingress") === port.PublishMode &&
+      (!specPort.PublishedPort || specPort.PublishedPort === port.PublishedPort),
   )?.Name;
 }
 
@@ -209,12 +209,12 @@ function nameOfPort(
  * always returns these fields. The result is only displayed, never stored.
  */
 export function withEnumDefaults(spec: ServiceSpec): ServiceSpec {
-  const words = { FailureAction: "pause", Order: "stop-first" } as const;
+  const defaults = { FailureAction: "pause", Order: "stop-first" } as const;
   return {
     ...spec,
     TaskTemplate: taskSpecWithEnumDefaults(spec.TaskTemplate),
-    ...(spec.UpdateConfig ? { UpdateConfig: { ...words, ...spec.UpdateConfig } } : {}),
-    ...(spec.RollbackConfig ? { RollbackConfig: { ...words, ...spec.RollbackConfig } } : {}),
+    ...(spec.UpdateConfig ? { UpdateConfig: { ...defaults, ...spec.UpdateConfig } } : {}),
+    ...(spec.RollbackConfig ? { RollbackConfig: { ...defaults, ...spec.RollbackConfig } } : {}),
     ...(spec.EndpointSpec ? { EndpointSpec: endpointWithEnumDefaults(spec.EndpointSpec) } : {}),
   };
 }
@@ -251,19 +251,19 @@ function taskSpecWithEnumDefaults(spec: TaskSpec): TaskSpec {
  */
 function withValidDnsServers(config: NonNullable<ContainerSpec["DNSConfig"]>) {
   const { Nameservers, ...rest } = config;
-  const plain = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
-  return plain.length > 0 ? { ...rest, Nameservers: plain } : rest;
+  const validServers = Nameservers?.filter((server) => isIP(server) !== 0) ?? [];
+  return validServers.length > 0 ? { ...rest, Nameservers: validServers } : rest;
 }
 
 const NO_CREDENTIALS = { Config: "", File: "", Registry: "" };
 const NO_CONTEXT = { Disable: false, User: "", Role: "", Type: "", Level: "" };
 
 /**
- * Returns `given` with its missing fields filled in from `empty`, because Go always serializes those fields. Returns
- * null if `given` is absent.
+ * Returns `value` with its missing fields filled in from `empty`, because Go always serializes those fields. Returns
+ * null if `value` is absent.
  */
-function withFields(empty: object, given: unknown): object | null {
-  return typeof given === "object" && given !== null ? { ...empty, ...given } : null;
+function withFields(empty: object, value: unknown): object | null {
+  return typeof value === "object" && value !== null ? { ...empty, ...value } : null;
 }
 
 function endpointWithEnumDefaults(spec: EndpointSpec): EndpointSpec {
@@ -280,12 +280,12 @@ function endpointWithEnumDefaults(spec: EndpointSpec): EndpointSpec {
 
 /** Returns an attachment's addresses in CIDR notation, IPv4 first. */
 function withPrefixes(
-  leg: { address: string; address6?: string | undefined },
+  attachment: { address: string; address6?: string | undefined },
   network: Network | undefined,
 ): string[] {
   const length = network?.subnet?.split("/")[1] ?? "32";
   const length6 = network?.subnet6?.split("/")[1] ?? "128";
-  const { address, address6 } = leg;
+  const { address, address6 } = attachment;
   return [`${address}/${length}`, ...(address6 ? [`${address6}/${length6}`] : [])];
 }
 
@@ -404,8 +404,8 @@ export function renderTask(task: Task, view: ClusterView): Json {
  * because no node will ever report that state.
  */
 function shownState({ desiredState, status: { state } }: Task): Task["status"]["state"] {
-  const isEnded = desiredState === "shutdown" || desiredState === "remove";
-  return isEnded && !taskStateAtLeast(state, "assigned") ? "shutdown" : state;
+  const isStopped = desiredState === "shutdown" || desiredState === "remove";
+  return isStopped && !taskStateAtLeast(state, "assigned") ? "shutdown" : state;
 }
 
 /**

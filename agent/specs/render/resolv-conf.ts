@@ -11,11 +11,11 @@ export function resolvConf(
   servers: readonly string[],
   { search = [], options = [] }: { search?: readonly string[]; options?: readonly string[] },
 ): string {
-  const words = options.some(isNdotsOption) ? options : ["ndots:0", ...options];
+  const allOptions = options.some(isNdotsOption) ? options : ["ndots:0", ...options];
   const lines = [
     ...servers.map((server) => `nameserver ${server}`),
     ...(search.length > 0 ? [`search ${search.join(" ")}`] : []),
-    `options ${words.join(" ")}`,
+    `options ${allOptions.join(" ")}`,
   ];
   return `${lines.join("\n")}\n`;
 }

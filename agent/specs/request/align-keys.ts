@@ -20,7 +20,7 @@ type Definition = {
  */
 export function alignKeys(value: unknown, schema: z.ZodType): unknown {
   if (typeof value !== "object" || value === null) return value;
-  // zod does not export a common type for these fields.
+  // The cast is needed because zod does not export a common type for these fields.
   const definition = schema.def as unknown as Definition;
   const { shape, element, innerType, valueType } = definition;
   if (innerType) return alignKeys(value, innerType);
@@ -28,8 +28,8 @@ export function alignKeys(value: unknown, schema: z.ZodType): unknown {
     const { in: first, out: last } = definition;
     // A zod pipe consists of a transform and a schema. The schema is `out` in a pipe made by preprocess(), and `in` in
     // a pipe made by transform().
-    const isBefore = (first?.def as unknown as Definition | undefined)?.type === "transform";
-    const next = isBefore ? last : first;
+    const isPreprocess = (first?.def as unknown as Definition | undefined)?.type === "transform";
+    const next = isPreprocess ? last : first;
     return next ? alignKeys(value, next) : value;
   }
   if (Array.isArray(value)) {
@@ -43,10 +43,10 @@ export function alignKeys(value: unknown, schema: z.ZodType): unknown {
   const spelling = new Map(Object.keys(shape).map((name) => [name.toLowerCase(), name]));
   return Object.fromEntries(
     entries.map(([key, item]) => {
-      const meant = Object.hasOwn(shape, key) ? key : spelling.get(key.toLowerCase());
-      if (meant === undefined) return [key, item];
-      const name = meant === key || !Object.hasOwn(value, meant) ? meant : key;
-      const field = shape[meant];
+      const canonical = Object.hasOwn(shape, key) ? key : spelling.get(key.toLowerCase());
+      if (canonical === undefined) return [key, item];
+      const name = canonical === key || !Object.hasOwn(value, canonical) ? canonical : key;
+      const field = shape[canonical];
       return [name, field ? alignKeys(item, field) : item];
     }),
   );

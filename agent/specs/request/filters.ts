@@ -26,11 +26,11 @@ export function parseFilters(text: string | undefined, accepted: readonly string
   if (typeof parsed !== "object" || Array.isArray(parsed)) {
     throw new ClusterError("invalid-argument", "invalid filter: expected a JSON object");
   }
-  for (const [key, given] of Object.entries(parsed)) {
+  for (const [key, raw] of Object.entries(parsed)) {
     if (!accepted.includes(key)) {
       throw new ClusterError("invalid-argument", `invalid filter '${key}'`);
     }
-    const values = filterValues(given);
+    const values = filterValues(raw);
     if (!values) {
       throw new ClusterError(
         "invalid-argument",
@@ -56,12 +56,12 @@ export function parseAnyFilters(text: string | undefined): Filters | undefined {
   }
 }
 
-function filterValues(given: unknown): string[] | undefined {
-  if (Array.isArray(given)) {
-    return given.every((value) => typeof value === "string") ? given : undefined;
+function filterValues(raw: unknown): string[] | undefined {
+  if (Array.isArray(raw)) {
+    return raw.every((value) => typeof value === "string") ? raw : undefined;
   }
-  if (typeof given !== "object" || given === null) return undefined;
-  const chosen = Object.entries(given).filter(([, isChosen]) => isChosen === true);
+  if (typeof raw !== "object" || raw === null) return undefined;
+  const chosen = Object.entries(raw).filter(([, isChosen]) => isChosen === true);
   return chosen.map(([value]) => value);
 }
 
@@ -72,24 +72,24 @@ function filterValues(given: unknown): string[] | undefined {
 const byLength = new WeakMap<readonly string[], ReadonlyMap<number, ReadonlySet<string>>>();
 
 function valuesByLength(values: readonly string[]): ReadonlyMap<number, ReadonlySet<string>> {
-  const known = byLength.get(values);
-  if (known) return known;
-  const made = new Map<number, Set<string>>();
+  const cached = byLength.get(values);
+  if (cached) return cached;
+  const groups = new Map<number, Set<string>>();
   for (const value of values) {
-    const same = made.get(value.length);
-    if (same) same.add(value);
-    else made.set(value.length, new Set([value]));
+    const group = groups.get(value.length);
+    if (group) group.add(value);
+    else groups.set(value.length, new Set([value]));
   }
-  byLength.set(values, made);
-  return made;
+  byLength.set(values, groups);
+  return groups;
 }
 
 /** Returns true if the key has no filter, or `text` starts with one of its values. */
 export function matchesPrefix(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);
   if (!values) return true;
-  for (const [length, same] of valuesByLength(values)) {
-    if (length <= text.length && same.has(text.slice(0, length))) return true;
+  for (const [length, group] of valuesByLength(values)) {
+    if (length <= text.length && group.has(text.slice(0, length))) return true;
   }
   return false;
 }
@@ -115,30 +115,33 @@ const patterns = new WeakMap<readonly string[], readonly ((text: string) => bool
 export function matchesPattern(filters: Filters, key: string, text: string): boolean {
   const values = filters.get(key);
   if (!values || matchesExactly(filters, key, text)) return true;
-  let known = patterns.get(values);
-  if (!known) {
-    const isPart = (value: string) => (one: string) => one.includes(value);
-    const parts = values.filter((value) => /^[\w-]*$/.test(value));
-    const rest = values.filter((value) => !/^[\w-]*$/.test(value));
-    if (rest.length > PATTERNS_MAX) {
+  let matchers = patterns.get(values);
+  if (!matchers) {
+    const substringMatcher = (value: string) => (candidate: string) => candidate.includes(value);
+    const literals = values.filter((value) => /^[\w-]*$/.test(value));
+    const expressions = values.filter((value) => !/^[\w-]*$/.test(value));
+    if (expressions.length > PATTERNS_MAX) {
       throw new ClusterError(
         "invalid-argument",
-        `invalid filter '${key}': ${rest.length} patterns exceed the limit of ${PATTERNS_MAX}`,
+        `invalid filter '${key}': ${expressions.length} patterns exceed the limit of ${PATTERNS_MAX}`,
       );
     }
-    known = [...parts.map(isPart), ...rest.map((value) => compilePattern(value) ?? isPart(value))];
-    patterns.set(values, known);
+    matchers = [
+      ...literals.map(substringMatcher),
+      ...expressions.map((value) => compilePattern(value) ?? substringMatcher(value)),
+    ];
+    patterns.set(values, matchers);
   }
-  return known.some((isFound) => isFound(text));
+  return matchers.some((matches) => matches(text));
 }
 
 /** Returns true if the labels satisfy every `name` or `name=value` filter of the key. */
 export function matchesLabels(filters: Filters, key: string, labels: Labels | undefined): boolean {
-  return (filters.get(key) ?? []).every((wanted) => {
-    const equals = wanted.indexOf("=");
-    if (equals === -1) return labels?.[wanted] !== undefined;
-    const [name, value] = [wanted.slice(0, equals), wanted.slice(equals + 1)];
-    const found = labels?.[name];
-    return found !== undefined && (value === "" || found === value);
+  return (filters.get(key) ?? []).every((filter) => {
+    const equals = filter.indexOf("=");
+    if (equals === -1) return labels?.[filter] !== undefined;
+    const [name, value] = [filter.slice(0, equals), filter.slice(equals + 1)];
+    const actual = labels?.[name];
+    return actual !== undefined && (value === "" || actual === value);
   });
 }

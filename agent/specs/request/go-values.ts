@@ -52,13 +52,13 @@ function withoutNullsBelow(
       `invalid JSON: the body is nested deeper than ${DEPTH_MAX} levels`,
     );
   }
-  const below = (item: unknown) => withoutNullsBelow(item, depth + 1, budget);
-  if (Array.isArray(value)) return value.map(below);
+  const convert = (item: unknown) => withoutNullsBelow(item, depth + 1, budget);
+  if (Array.isArray(value)) return value.map(convert);
   // Use fromEntries(), because assigning to the key "__proto__" would set the object's prototype.
   return Object.fromEntries(
     Object.entries(value)
       .filter(([, field]) => field !== null && field !== undefined)
-      .map(([key, field]) => [key.toWellFormed(), below(field)]),
+      .map(([key, field]) => [key.toWellFormed(), convert(field)]),
   );
 }
 
@@ -104,8 +104,8 @@ export function parseFlag(name: string, text: string | undefined): boolean {
     return parseGoBool(name, text);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
-    const why = `strconv.ParseBool: parsing "${text}": invalid syntax`;
-    throw new ClusterError(error.code, `${error.message}: ${why}`);
+    const detail = `strconv.ParseBool: parsing "${text}": invalid syntax`;
+    throw new ClusterError(error.code, `${error.message}: ${detail}`);
   }
 }
 

@@ -24,16 +24,16 @@ function find<T extends { id: string }>(
   const exact = byId(ref);
   if (exact) return exact;
   const objects = all();
-  let found = objects.filter((object) => hasName(object, ref));
-  if (found.length === 0 && ref !== "") {
-    found = objects.filter((object) => object.id.startsWith(ref));
+  let matches = objects.filter((object) => hasName(object, ref));
+  if (matches.length === 0 && ref !== "") {
+    matches = objects.filter((object) => object.id.startsWith(ref));
   }
-  const [only] = found;
+  const [only] = matches;
   if (!only) throw new ClusterError("not-found", `${kind} ${ref} not found`);
-  if (found.length > 1) {
+  if (matches.length > 1) {
     throw new ClusterError(
       "invalid-argument",
-      `${kind} ${ref} is ambiguous (${found.length} matches found)`,
+      `${kind} ${ref} is ambiguous (${matches.length} matches found)`,
     );
   }
   return only;

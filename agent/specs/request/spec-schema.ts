@@ -18,22 +18,28 @@ const integer = z.int().exactOptional();
 const count = z.int().nonnegative().exactOptional();
 const record = z.looseObject({});
 
-/** Returns a schema for an optional enum that also accepts "". `say` builds the error message for any other string. */
-function oneOf<const W extends string>(words: readonly W[], say: (given: string) => string) {
+/** Returns a schema for an optional enum that also accepts "". Any other string fails with `errorMessage`. */
+function oneOf<const W extends string>(
+  allowed: readonly W[],
+  errorMessage: (value: string) => string,
+) {
   return z
-    .union([z.enum(words), z.literal("")], {
-      error: ({ input }) => (typeof input === "string" ? `${WHOLE_TEXT}${say(input)}` : undefined),
+    .union([z.enum(allowed), z.literal("")], {
+      error: ({ input }) =>
+        typeof input === "string" ? `${WHOLE_TEXT}${errorMessage(input)}` : undefined,
     })
     .exactOptional();
 }
 
 /**
- * Wraps `schema` so that it accepts the enum values in `words` in any letter case, as Swarm does. Other values reach
+ * Wraps `schema` so that it accepts the `allowed` enum values in any letter case, as Swarm does. Other values reach
  * `schema` unchanged, so that an error quotes them as they were sent.
  */
-function anyCase<T extends z.ZodType>(words: readonly string[], schema: T) {
-  const fold = (given: unknown) =>
-    typeof given === "string" && words.includes(given.toLowerCase()) ? given.toLowerCase() : given;
+function anyCase<T extends z.ZodType>(allowed: readonly string[], schema: T) {
+  const fold = (value: unknown) =>
+    typeof value === "string" && allowed.includes(value.toLowerCase())
+      ? value.toLowerCase()
+      : value;
   return z.preprocess(fold, schema).exactOptional();
 }
 
@@ -46,20 +52,20 @@ const PUBLISH_MODES = ["ingress", "host"] as const;
  * Returns a schema that accepts any object. The `fields` are listed only so that alignKeys() corrects their letter
  * case.
  */
-function named(...fields: string[]) {
+function looseFields(...fields: string[]) {
   const shape = Object.fromEntries(fields.map((field) => [field, z.unknown().exactOptional()]));
   return z.looseObject(shape).exactOptional();
 }
 
 const privilegesSchema = z
   .looseObject({
-    CredentialSpec: named("Config", "File", "Registry"),
-    SELinuxContext: named("Disable", "User", "Role", "Type", "Level"),
-    Seccomp: named("Mode", "Profile"),
-    AppArmor: named("Mode"),
+    CredentialSpec: looseFields("Config", "File", "Registry"),
+    SELinuxContext: looseFields("Disable", "User", "Role", "Type", "Level"),
+    Seccomp: looseFields("Mode", "Profile"),
+    AppArmor: looseFields("Mode"),
     NoNewPrivileges: flag,
   })
-  .transform((given): Record<string, unknown> => omitEmpty(given));
+  .transform((value): Record<string, unknown> => omitEmpty(value));
 
 /**
  * Returns an object schema that drops zero values, like Go's `omitempty`. Fields in `keep` are never dropped, because
@@ -194,7 +200,7 @@ const containerSpecFields = struct(
     CapabilityDrop: texts,
     Ulimits: z.array(z.object({ Name: z.string(), Hard: z.int(), Soft: z.int() })).exactOptional(),
     OomScoreAdj: integer,
-    // Validated in agent/specs/options/container-options.ts.
+    // shoal's extra container options. They are validated in agent/specs/options/container-options.ts.
     Shoal: record.exactOptional(),
   },
   // Keep an empty Image, so that validation can report it with Swarm's message.
@@ -217,7 +223,7 @@ const restartPolicySchema = struct(
   {
     Condition: oneOf(
       ["none", "on-failure", "any"],
-      (given) => `invalid RestartCondition: "${given}"`,
+      (value) => `invalid RestartCondition: "${value}"`,
     ),
     Delay: integer,
     MaxAttempts: count,
@@ -283,11 +289,11 @@ const updateConfigSchema = struct(
     Delay: integer,
     FailureAction: oneOf(
       ["pause", "continue", "rollback"],
-      (given) => `unrecognized update failure action ${given}`,
+      (value) => `unrecognized update failure action ${value}`,
     ),
     Monitor: integer,
     MaxFailureRatio: z.number().default(0),
-    Order: oneOf(["stop-first", "start-first"], (given) => `unrecognized update order ${given}`),
+    Order: oneOf(["stop-first", "start-first"], (value) => `unrecognized update order ${value}`),
   },
   { keep: ["Parallelism", "MaxFailureRatio"] },
 );
@@ -300,7 +306,7 @@ const portSchema = struct(
       PROTOCOLS,
       oneOf(
         PROTOCOLS,
-        (given) => `invalid port protocol "${given}": use tcp, udp or sctp`,
+        (value) => `invalid port protocol "${value}": use tcp, udp or sctp`,
       ).unwrap(),
     ),
     TargetPort: portNumber.default(0),
@@ -309,7 +315,7 @@ const portSchema = struct(
       PUBLISH_MODES,
       oneOf(
         PUBLISH_MODES,
-        (given) => `invalid publish mode "${given}": use ingress or host`,
+        (value) => `invalid publish mode "${value}": use ingress or host`,
       ).unwrap(),
     ),
   },
@@ -335,7 +341,7 @@ export const serviceSpecSchema = z.object({
   UpdateConfig: updateConfigSchema.exactOptional(),
   RollbackConfig: updateConfigSchema.exactOptional(),
   EndpointSpec: struct({
-    Mode: oneOf(["vip", "dnsrr"], (given) => `invalid resolution mode: "${given}"`),
+    Mode: oneOf(["vip", "dnsrr"], (value) => `invalid resolution mode: "${value}"`),
     Ports: z.array(portSchema).exactOptional(),
   }).exactOptional(),
   Networks: z.array(attachmentSchema).exactOptional(),

@@ -37,42 +37,42 @@ function refuseDriver(name: string | undefined): never {
  * Validates a secret or config and returns the spec to store.
  * @throws {ClusterError} with code `invalid-argument` if it is invalid, or `not-implemented` if it is unsupported.
  */
-export function checkDataSpec(of: DataKind, given: ParsedDataSpec): SecretSpec {
-  if (given.Name === "") throw controlError("invalid-argument", "name must be provided");
-  if (!NAME_PATTERN.test(given.Name)) {
+export function checkDataSpec(dataKind: DataKind, spec: ParsedDataSpec): SecretSpec {
+  if (spec.Name === "") throw controlError("invalid-argument", "name must be provided");
+  if (!NAME_PATTERN.test(spec.Name)) {
     throw controlError(
       "invalid-argument",
       "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]",
     );
   }
   // As in Swarm, a driver on a config is ignored.
-  if (given.Driver && of.kind === "secret") refuseDriver(given.Driver.Name);
+  if (spec.Driver && dataKind.kind === "secret") refuseDriver(spec.Driver.Name);
   // A template driver with an empty name means no templating.
-  if (given.Templating?.Name && given.Templating.Name !== "golang") {
+  if (spec.Templating?.Name && spec.Templating.Name !== "golang") {
     throw controlError(
       "invalid-argument",
-      `template driver "${given.Templating.Name}" is unknown: use golang`,
+      `template driver "${spec.Templating.Name}" is unknown: use golang`,
     );
   }
-  const data = decodeBase64(given.Data ?? "");
+  const data = decodeBase64(spec.Data ?? "");
   const sizeBytes = data.length;
-  if (sizeBytes === 0 || sizeBytes >= of.dataBytesMax) {
+  if (sizeBytes === 0 || sizeBytes >= dataKind.dataBytesMax) {
     throw controlError(
       "invalid-argument",
-      `${of.kind} data must be larger than 0 and less than ${of.dataBytesMax} bytes`,
+      `${dataKind.kind} data must be larger than 0 and less than ${dataKind.dataBytesMax} bytes`,
     );
   }
-  if (given.Templating?.Name) {
-    const name = `${of.kind} ${given.Name}`;
+  if (spec.Templating?.Name) {
+    const name = `${dataKind.kind} ${spec.Name}`;
     // A template error may quote the text of a config, because API users can read configs anyway. It must never quote a
     // secret.
-    checkPayloadTemplate(data.toString(), of.isSealed ? { payloadOf: name } : { of: name });
+    checkPayloadTemplate(data.toString(), dataKind.isSealed ? { payloadOf: name } : { of: name });
   }
   return {
-    Name: given.Name,
-    Labels: given.Labels,
-    Data: given.Data ?? "",
-    ...(given.Templating?.Name ? { Templating: given.Templating } : {}),
+    Name: spec.Name,
+    Labels: spec.Labels,
+    Data: spec.Data ?? "",
+    ...(spec.Templating?.Name ? { Templating: spec.Templating } : {}),
   };
 }
 

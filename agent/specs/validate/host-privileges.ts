@@ -83,12 +83,14 @@ export function findHostPrivilege(
   spec: TaskSpec,
 ): string | undefined {
   if (spec.PluginSpec) return "an engine plugin";
-  const onHost = spec.Networks?.find(({ Target }) => view.network(Target)?.predefined === true);
-  if (onHost) return `the host's network ${view.network(onHost.Target)?.spec.Name}`;
+  const hostNetwork = spec.Networks?.find(
+    ({ Target }) => view.network(Target)?.predefined === true,
+  );
+  if (hostNetwork) return `the host's network ${view.network(hostNetwork.Target)?.spec.Name}`;
   const { Mounts = [], EngineOptions = {}, Privileges = {}, ...fields } = spec.ContainerSpec;
   for (const mount of Mounts as Mount[]) {
-    const reach = findMountPrivilege(mount) ?? unknownMountField(mount);
-    if (reach !== undefined) return reach;
+    const mountPrivilege = findMountPrivilege(mount) ?? unknownMountField(mount);
+    if (mountPrivilege !== undefined) return mountPrivilege;
   }
   const privilege = Object.keys(Privileges).find((name) => name !== "NoNewPrivileges");
   if (privilege !== undefined) return `the privilege ${privilege}`;

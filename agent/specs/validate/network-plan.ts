@@ -50,8 +50,8 @@ export function rejectPredefinedName(name: string): void {
 }
 
 /**
- * Validates a request, without looking at the cluster's state.
- * @throws {ClusterError}
+ * Validates a request to create a network, without looking at the cluster's state.
+ * @throws {ClusterError} if the request is invalid or unsupported.
  */
 export function checkNetworkRequest(request: NetworkCreate): void {
   rejectPredefinedName(request.Name);
@@ -117,9 +117,9 @@ export function planNetwork(
   }
   if (isLocalDriver(request)) return { id, spec: localNetworkSpec(request) };
   if (ENCRYPTED_OPTION in request.Options) requireEncryptionSupport(view, request.Name);
-  const wished = requestedSubnet(view, request);
-  const { subnet, gateway } = wished ?? chooseSubnet(view);
-  const six = request.EnableIPv6
+  const requested = requestedSubnet(view, request);
+  const { subnet, gateway } = requested ?? chooseSubnet(view);
+  const ipv6 = request.EnableIPv6
     ? (requestedSubnet6(view, request, subnet) ?? chooseSubnet6(view))
     : undefined;
   const { Options } = request;
@@ -138,13 +138,13 @@ export function planNetwork(
         {
           Subnet: subnet,
           Gateway: gateway,
-          ...(wished?.ipRange === undefined ? {} : { IPRange: wished.ipRange }),
+          ...(requested?.ipRange === undefined ? {} : { IPRange: requested.ipRange }),
         },
-        ...(six ? [{ Subnet: six.subnet6, Gateway: six.gateway6 }] : []),
+        ...(ipv6 ? [{ Subnet: ipv6.subnet6, Gateway: ipv6.gateway6 }] : []),
       ],
     },
   };
-  return { id, spec, subnet, gateway, ...six, vni: chooseVni(view, Options[VXLAN_OPTION]) };
+  return { id, spec, subnet, gateway, ...ipv6, vni: chooseVni(view, Options[VXLAN_OPTION]) };
 }
 
 /**
@@ -153,27 +153,28 @@ export function planNetwork(
  */
 function requireEncryptionSupport(view: ClusterView, name: string): void {
   const nodes = view.nodes();
-  const mayCarry = nodes.some(
+  const hasCapableNode = nodes.some(
     (node) => whyCannotEncrypt(node) === undefined || node.description === undefined,
   );
-  if (nodes.length === 0 || mayCarry) return;
-  const lacks = new Set(nodes.map((node) => whyCannotEncrypt(node) ?? ""));
-  const who = nodes.length === 1 ? "the cluster's only node cannot" : "no node in the cluster can";
+  if (nodes.length === 0 || hasCapableNode) return;
+  const reasons = new Set(nodes.map((node) => whyCannotEncrypt(node) ?? ""));
+  const subject =
+    nodes.length === 1 ? "the cluster's only node cannot" : "no node in the cluster can";
   throw controlError(
     "failed-precondition",
-    `cannot create encrypted network ${name}: ${who} encrypt (${[...lacks].sort().join("; ")}). Load these modules on every node, add them to /etc/modules-load.d and retry after a minute, or omit --opt encrypted`,
+    `cannot create encrypted network ${name}: ${subject} encrypt (${[...reasons].sort().join("; ")}). Load these modules on every node, add them to /etc/modules-load.d and retry after a minute, or omit --opt encrypted`,
   );
 }
 
 /** Returns the requested VXLAN ID, or the next ID after the highest in use. */
-function chooseVni(view: ClusterView, wanted: string | undefined): number {
-  const numbers = view.networks().map((network) => network.vni ?? 0);
-  if (wanted === undefined) return Math.max(VNI_FIRST - 1, ...numbers) + 1;
-  const vni = /^\d{1,8}$/.test(wanted) ? Number(wanted) : 0;
+function chooseVni(view: ClusterView, requestedVni: string | undefined): number {
+  const usedVnis = view.networks().map((network) => network.vni ?? 0);
+  if (requestedVni === undefined) return Math.max(VNI_FIRST - 1, ...usedVnis) + 1;
+  const vni = /^\d{1,8}$/.test(requestedVni) ? Number(requestedVni) : 0;
   if (vni < 1 || vni > VNI_LAST) {
-    refuse(`invalid ${VXLAN_OPTION} "${wanted}": use a single number from 1 to ${VNI_LAST}`);
+    refuse(`invalid ${VXLAN_OPTION} "${requestedVni}": use a single number from 1 to ${VNI_LAST}`);
   }
-  if (numbers.includes(vni)) refuse(`VXLAN ID ${vni} is already in use: choose another ID`);
+  if (usedVnis.includes(vni)) refuse(`VXLAN ID ${vni} is already in use: choose another ID`);
   return vni;
 }
 
@@ -219,8 +220,8 @@ function requestedSubnet(
   view: ClusterView,
   request: NetworkCreate,
 ): ReturnType<typeof validateSubnet> | undefined {
-  const wish = subnetRequestOf(request, "IPv4");
-  return wish && asControl(() => validateSubnet(view, wish));
+  const requested = subnetRequestOf(request, "IPv4");
+  return requested && withControlErrors(() => validateSubnet(view, requested));
 }
 
 /** Validates the requested IPv6 subnet against the IPv4 `subnet`. Returns undefined if the request has none. */
@@ -229,19 +230,19 @@ function requestedSubnet6(
   request: NetworkCreate,
   subnet: string,
 ): ChosenSubnet6 | undefined {
-  const wish = subnetRequestOf(request, "IPv6");
-  if (!wish) return undefined;
-  const { gateway } = wish;
-  return asControl(() =>
+  const requested = subnetRequestOf(request, "IPv6");
+  if (!requested) return undefined;
+  const { gateway } = requested;
+  return withControlErrors(() =>
     validateSubnet6(view, {
       subnet,
-      subnet6: wish.subnet,
+      subnet6: requested.subnet,
       ...(gateway === undefined ? {} : { gateway6: gateway }),
     }),
   );
 }
 
-function asControl<T>(check: () => T): T {
+function withControlErrors<T>(check: () => T): T {
   try {
     return check();
   } catch (error) {

@@ -51,12 +51,12 @@ function driverOptionWarnings(spec: Pick<NetworkSpec, "Driver" | "Options" | "En
       (name) =>
         `driver option ${name} has no effect: overlay networks support ${OVERLAY_OPTIONS.join(", ")}`,
     );
-  const given = spec.Options[MTU_OPTION];
+  const rawMtu = spec.Options[MTU_OPTION];
   const mtu = mtuOption(spec.Options);
-  if (mtu === undefined && given !== undefined && given !== "0") {
+  if (mtu === undefined && rawMtu !== undefined && rawMtu !== "0") {
     const { min, max } = MTU_OPTION_RANGE;
     warnings.push(
-      `driver option ${MTU_OPTION}="${given}" has no effect: use a number from ${min} to ${max}`,
+      `driver option ${MTU_OPTION}="${rawMtu}" has no effect: use a number from ${min} to ${max}`,
     );
   }
   const withoutIpv6 = { spec: { ...spec, EnableIPv6: false } };
@@ -91,11 +91,11 @@ export function attachmentWarnings(view: ClusterView, spec: ServiceSpec): string
           ...driverOptionWarnings(network.spec),
           ...options.flatMap((name) => attachmentOptionWarning(view, name) ?? []),
         ];
-    return warnings.map((warning) => aboutNetwork(network, warning));
+    return warnings.map((warning) => prefixWithNetwork(network, warning));
   });
 }
 
-function aboutNetwork({ spec }: Network, warning: string): string {
+function prefixWithNetwork({ spec }: Network, warning: string): string {
   return `network ${spec.Name}: ${warning}`;
 }
 
@@ -104,9 +104,11 @@ function aboutNetwork({ spec }: Network, warning: string): string {
  */
 function unusedPorts({ spec }: Network, ports: readonly PortConfig[]): string[] {
   if (spec.Driver === "bridge") return [];
-  const holds = (port: PortConfig) =>
+  const isEffective = (port: PortConfig) =>
     spec.Driver === "host" && port.PublishMode === "host" && port.PublishedPort === port.TargetPort;
-  return ports.filter((port) => !holds(port)).map((port) => `publishing port ${port.TargetPort}`);
+  return ports
+    .filter((port) => !isEffective(port))
+    .map((port) => `publishing port ${port.TargetPort}`);
 }
 
 function predefinedWarnings(settings: string[], attachmentCount: number): string[] {

@@ -13,10 +13,10 @@ export type PartitionedNetwork = { id: NetworkId; name: string; seen: string; fi
 
 /** Returns the encrypted networks that have running tasks on different sides of a NAT. */
 export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
-  const found: PartitionedNetwork[] = [];
-  if (!view.nodes().some(({ description }) => description?.behind)) return found;
+  const partitioned: PartitionedNetwork[] = [];
+  if (!view.nodes().some(({ description }) => description?.behind)) return partitioned;
   const encrypted = view.networks().filter(isEncrypted);
-  /** For each network, maps each side of a NAT to one node on that side that runs a task on the network. */
+  /** For each network, the NAT locations in which it has running tasks, with one example node per location. */
   const sides = new Map(encrypted.map(({ id }) => [id, new Map<string, NodeObject>()]));
   for (const task of view.tasks()) {
     if (task.status.state !== "running" || task.nodeId === undefined) continue;
@@ -27,23 +27,23 @@ export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
   }
   for (const { id, spec } of encrypted) {
     const nodes = [...(sides.get(id)?.values() ?? [])];
-    const pair = firstApart(nodes);
+    const pair = findSeparatedPair(nodes);
     if (!pair) continue;
-    const [one, other] = pair.map((node) => nodeName(node) || node.id).sort();
-    found.push({
+    const [first, other] = pair.map((node) => nodeName(node) || node.id).sort();
+    partitioned.push({
       id,
       name: spec.Name,
-      seen: `encrypted network ${spec.Name} cannot cross NAT: its tasks on ${one} cannot reach its tasks on ${other}`,
+      seen: `encrypted network ${spec.Name} cannot cross NAT: its tasks on ${first} cannot reach its tasks on ${other}`,
       fix: "use a constraint to keep the tasks on one side of the NAT, or use a network without --opt encrypted; traffic through the NAT tunnel is always encrypted",
     });
   }
-  return found;
+  return partitioned;
 }
 
-function firstApart(nodes: readonly NodeObject[]): NodeObject[] | undefined {
-  for (const one of nodes) {
-    const other = nodes.find((node) => usesNatTunnel(sideOf(one), sideOf(node)));
-    if (other) return [one, other];
+function findSeparatedPair(nodes: readonly NodeObject[]): NodeObject[] | undefined {
+  for (const first of nodes) {
+    const other = nodes.find((node) => usesNatTunnel(sideOf(first), sideOf(node)));
+    if (other) return [first, other];
   }
   return undefined;
 }

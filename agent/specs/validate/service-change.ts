@@ -17,11 +17,11 @@ export function createServiceAction(id: ServiceId, spec: ServiceSpec, nowMs: Uni
   return { type: "create", table: "service", object: { id, spec, ...job } };
 }
 
-export function rejectImmutableChanges(current: ServiceSpec, wanted: ServiceSpec): void {
-  if (current.Name !== wanted.Name) {
+export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec): void {
+  if (current.Name !== next.Name) {
     throw controlError("not-implemented", "renaming services is not supported");
   }
-  if (modeOf(current) !== modeOf(wanted)) {
+  if (modeOf(current) !== modeOf(next)) {
     throw controlError("not-implemented", "service mode change is not allowed");
   }
 }
@@ -84,20 +84,20 @@ export function sealedAuth(vault: Vault, auth: string | undefined): string | und
 }
 
 /**
- * Returns the service's stored (encrypted) registry credentials if they decrypt to `given`. They are reused because
- * encrypting `given` again would produce different ciphertext. That would change the spec, so every `stack deploy`
- * would replace the tasks that are still pulling.
+ * Returns the service's stored (encrypted) registry credentials if they decrypt to `auth`. Encrypting `auth` again
+ * would produce different ciphertext and so change the spec. Every `stack deploy` would then replace the tasks that are
+ * still pulling their image.
  */
 export function sameAuth(
   vault: Vault,
   service: Service,
-  given: string | undefined,
+  auth: string | undefined,
 ): string | undefined {
   const stored = service.spec.TaskTemplate.ContainerSpec.PullOptions?.RegistryAuth;
-  if (given === undefined || stored === undefined) return undefined;
+  if (auth === undefined || stored === undefined) return undefined;
   try {
-    const opened = canonicalRegistryAuth(openRegistryAuth(vault, stored));
-    return opened === canonicalRegistryAuth(given) ? stored : undefined;
+    const decrypted = canonicalRegistryAuth(openRegistryAuth(vault, stored));
+    return decrypted === canonicalRegistryAuth(auth) ? stored : undefined;
   } catch (error) {
     // The stored credentials cannot be decrypted, because their key is not available. The caller then stores the new
     // credentials instead.

@@ -48,7 +48,8 @@ export function droppedFieldWarnings({ TaskTemplate, Networks }: ParsedServiceSp
     // Clients that support old engines send the same list in `Networks` and `TaskTemplate.Networks`, so warn only about
     // networks that are missing from the latter.
     const isDropped = (Networks ?? []).some(
-      ({ Target }) => attachments.length > 0 && attachments.every((one) => one.Target !== Target),
+      ({ Target }) =>
+        attachments.length > 0 && attachments.every((attachment) => attachment.Target !== Target),
     );
     return isDropped
       ? ["Networks has no effect when TaskTemplate.Networks is set: list all networks there"]
@@ -66,7 +67,7 @@ export function droppedFieldWarnings({ TaskTemplate, Networks }: ParsedServiceSp
 }
 
 function privilegeWarnings(privileges: ContainerSpec["Privileges"]): (string | undefined)[] {
-  // The schema has checked that both are objects.
+  // The cast is safe because the request schema has checked that Seccomp and AppArmor are objects.
   const { Seccomp = {}, AppArmor = {} } = (privileges ?? {}) as Record<
     string,
     { Mode?: unknown; Profile?: unknown }
@@ -86,7 +87,7 @@ function privilegeWarnings(privileges: ContainerSpec["Privileges"]): (string | u
 
 function ownerWarnings({ Secrets = [], Configs = [] }: ContainerSpec): string[] {
   return [...Secrets, ...Configs].flatMap(({ File }) => {
-    // The schema has checked that these are strings.
+    // The cast is safe because the request schema has checked that these fields are strings.
     const { Name, UID = "", GID = "" } = (File ?? {}) as Record<string, string>;
     return Object.entries({ UID, GID })
       .filter(([, id]) => !/^\d*$/.test(id))
@@ -109,20 +110,20 @@ function hostsWarning(line: string): string | undefined {
 function restartWarning({ TaskTemplate: { RestartPolicy: policy } }: ServiceSpec) {
   const { MaxAttempts = 0, Window = 0, Condition = "any" } = policy ?? {};
   const windowMs = Window / NS_PER_MS;
-  const leastMs = MaxAttempts * restartDelayMs(policy);
-  if (Condition === "none" || MaxAttempts === 0 || windowMs === 0 || leastMs <= windowMs) {
+  const totalDelayMs = MaxAttempts * restartDelayMs(policy);
+  if (Condition === "none" || MaxAttempts === 0 || windowMs === 0 || totalDelayMs <= windowMs) {
     return undefined;
   }
-  return `restart-max-attempts is never reached: ${MaxAttempts} attempts take at least ${showDuration(leastMs)}, but restart-window is ${showDuration(windowMs)}; increase the window or reduce the delay`;
+  return `restart-max-attempts is never reached: ${MaxAttempts} attempts take at least ${showDuration(totalDelayMs)}, but restart-window is ${showDuration(windowMs)}; increase the window or reduce the delay`;
 }
 
 function cpuWarning(view: ClusterView, limitNano = 0): string | undefined {
-  const most = Math.max(
+  const largestNano = Math.max(
     0,
     ...view.nodes().map((node) => node.description?.Resources.NanoCPUs ?? 0),
   );
-  if (most === 0 || limitNano <= most) return undefined;
-  return `no node has ${limitNano / 1e9} CPUs (the largest has ${most / 1e9}), so every Docker Engine will reject this CPU limit`;
+  if (largestNano === 0 || limitNano <= largestNano) return undefined;
+  return `no node has ${limitNano / 1e9} CPUs (the largest has ${largestNano / 1e9}), so every Docker Engine will reject this CPU limit`;
 }
 
 /**

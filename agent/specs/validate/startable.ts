@@ -41,8 +41,10 @@ export function sizeProblem(spec: ServiceSpec): string | undefined {
     ["labels", [spec.Labels, container.Labels]],
     ["command", [container.Command, container.Args]],
   ] as const;
-  const [[what, value] = ["", undefined]] = parts.toSorted((a, b) => sizeOf(b[1]) - sizeOf(a[1]));
-  return `the spec has ${size} bytes (${sizeOf(value)} in its ${what}), more than the limit of ${SPEC_BYTES_MAX}; move large values to a config (docker config create)`;
+  const [[partName, value] = ["", undefined]] = parts.toSorted(
+    (a, b) => sizeOf(b[1]) - sizeOf(a[1]),
+  );
+  return `the spec has ${size} bytes (${sizeOf(value)} in its ${partName}), more than the limit of ${SPEC_BYTES_MAX}; move large values to a config (docker config create)`;
 }
 
 /** Returns the reason why the task's container could never start, or undefined if there is none. */
@@ -86,8 +88,8 @@ function variableProblem(lines: readonly string[]): string | undefined {
   return undefined;
 }
 
-function argumentProblem(words: readonly string[]): string | undefined {
-  const long = words.find((word) => Buffer.byteLength(word) >= TEXT_BYTES_MAX);
+function argumentProblem(args: readonly string[]): string | undefined {
+  const long = args.find((arg) => Buffer.byteLength(arg) >= TEXT_BYTES_MAX);
   if (long === undefined) return undefined;
   return `invalid argument "${long.slice(0, 40)}…": it has ${Buffer.byteLength(long)} bytes, but Linux requires fewer than ${TEXT_BYTES_MAX}; use a config`;
 }
@@ -96,29 +98,29 @@ function isTemplate(text: string): boolean {
   return text.includes("{{");
 }
 
-/** The request schema guarantees that these fields are strings when present. */
+/** The string fields of a mount. The request schema has already checked their types. */
 type MountTexts = { Type?: string; Source?: string; Target?: string };
 
 function mountProblem(container: ContainerSpec): string | undefined {
-  const places = new Map<string, string>();
+  const targets = new Map<string, string>();
   for (const mount of container.Mounts ?? []) {
     const { Type: type = "", Source: source = "", Target: target = "" } = mount as MountTexts;
     if (isTemplate(target)) continue;
     if (!target.startsWith("/")) {
       return `invalid mount target "${target}": must be an absolute path, such as /${target}`;
     }
-    const place = normalizePath(target);
-    if (place === "/")
+    const path = normalizePath(target);
+    if (path === "/")
       return `invalid mount target "${target}": cannot mount over the container's root directory`;
-    const other = places.get(place);
+    const other = targets.get(path);
     if (other !== undefined) {
       return `duplicate mount point: ${target} is ${other === target ? "listed twice" : `the same as ${other}`}`;
     }
-    places.set(place, target);
+    targets.set(path, target);
     const problem = isTemplate(source) ? undefined : sourceProblem(mount, type, source);
     if (problem !== undefined) return problem;
   }
-  return fileProblem(container, places);
+  return fileProblem(container, targets);
 }
 
 function sourceProblem(
@@ -136,14 +138,14 @@ function sourceProblem(
   const options = mount["VolumeOptions"] as { DriverConfig?: { Name?: string } } | undefined;
   const isLocal = ["", "local"].includes(options?.DriverConfig?.Name ?? "");
   if (type !== "volume" || !isLocal || source === "" || VOLUME_NAME.test(source)) return undefined;
-  const instead = source.startsWith("/") ? "; for a host path use type=bind" : "";
-  return `invalid volume name "${source}": use at least two characters from [a-zA-Z0-9_.-], starting with a letter or digit${instead}`;
+  const hint = source.startsWith("/") ? "; for a host path use type=bind" : "";
+  return `invalid volume name "${source}": use at least two characters from [a-zA-Z0-9_.-], starting with a letter or digit${hint}`;
 }
 
 /** Detects a secret or config whose target is also a mount point. */
 function fileProblem(
   container: ContainerSpec,
-  places: ReadonlyMap<string, string>,
+  targets: ReadonlyMap<string, string>,
 ): string | undefined {
   for (const [references, folder] of [
     [container.Secrets ?? [], "/run/secrets"],
@@ -151,8 +153,8 @@ function fileProblem(
   ] as const) {
     for (const { File } of references) {
       const { Name: name } = (File ?? {}) as { Name?: string };
-      const place = name === undefined ? undefined : posix.resolve(folder, name);
-      const other = place === undefined ? undefined : places.get(place);
+      const path = name === undefined ? undefined : posix.resolve(folder, name);
+      const other = path === undefined ? undefined : targets.get(path);
       if (other !== undefined)
         return `duplicate mount point: ${other} is also the target of a secret or config`;
     }

@@ -54,8 +54,8 @@ function refuse(message: string): never {
   throw controlError("invalid-argument", message);
 }
 
-function notYet(what: string, instead: string): never {
-  throw controlError("not-implemented", `${what} not supported yet: ${instead}`);
+function notSupported(feature: string, alternative: string): never {
+  throw controlError("not-implemented", `${feature} not supported yet: ${alternative}`);
 }
 
 /**
@@ -86,7 +86,7 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
     throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
   }
   if (NetworkAttachmentSpec || runtime === "attachment") {
-    notYet("services of runtime attachment are", "use runtime container");
+    notSupported("services of runtime attachment are", "use runtime container");
   }
   if (runtime !== "container") refuse(`TaskSpec: runtime "${runtime}" is unknown: use container`);
   const modes = Object.values(Mode).filter((mode) => mode !== undefined);
@@ -105,7 +105,7 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
     },
     Mode: storedMode(Mode),
   };
-  // The schema's types allow "" for enums, but parsing has removed those values.
+  // The cast is safe: the schema's types allow "" for enum fields, but parsing has removed those values.
   return spec as ServiceSpec;
 }
 
@@ -114,15 +114,16 @@ export function normaliseServiceSpec(parsed: ParsedServiceSpec): ServiceSpec {
  */
 function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
   const { Networks: _, Mode, EndpointSpec, ...rest } = parsed;
-  const given = parsed.TaskTemplate.PluginSpec;
-  if (!given) throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
+  const pluginSpec = parsed.TaskTemplate.PluginSpec;
+  if (!pluginSpec)
+    throw new ClusterError("invalid-argument", "mismatched Runtime and *Spec fields");
   if (Mode.Replicated) {
     throw new ClusterError("invalid-argument", "plugins must not use replicated mode");
   }
   if (Mode.ReplicatedJob || Mode.GlobalJob)
     refuse("a plugin service cannot be a job: use global mode");
   if (EndpointSpec?.Ports?.length) refuse("a plugin service cannot publish ports: remove them");
-  const { PluginPrivilege, remote = "", privileges = PluginPrivilege, ...plugin } = given;
+  const { PluginPrivilege, remote = "", privileges = PluginPrivilege, ...plugin } = pluginSpec;
   if (remote === "")
     refuse("PluginSpec: remote must be provided: set it to the plugin's registry reference");
   const { RestartPolicy, Placement, ForceUpdate } = parsed.TaskTemplate;
@@ -138,7 +139,7 @@ function pluginService(parsed: ParsedServiceSpec): ServiceSpec {
     },
     Mode: { Global: {} },
   };
-  // The schema's types allow "" for enums, but parsing has removed those values.
+  // The cast is safe: the schema's types allow "" for enum fields, but parsing has removed those values.
   return spec as ServiceSpec;
 }
 
@@ -286,7 +287,7 @@ function validateContainer(container: ContainerSpec): void {
 
 function validateMount(mount: Record<string, unknown>, target: string): void {
   const type = textOf(mount, "Type");
-  if (type === "cluster") notYet("cluster volumes (CSI) are", "use a volume driver");
+  if (type === "cluster") notSupported("cluster volumes (CSI) are", "use a volume driver");
   if (type === "npipe") refuse(`invalid mount ${target}: npipe mounts are for Windows`);
   if (!["", "bind", "volume", "tmpfs", "image"].includes(type)) {
     throw new ClusterError("invalid-argument", `invalid MountType: "${type}"`);
@@ -428,7 +429,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
 
 function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void {
   const counts = [Replicated?.Replicas, ReplicatedJob?.TotalCompletions];
-  const count = Math.max(...counts.map((one) => one ?? 0));
+  const count = Math.max(...counts.map((value) => value ?? 0));
   if (count <= TASKS_OF_SERVICE_MAX) return;
   refuse(`too many tasks: ${count} exceeds the limit of ${TASKS_OF_SERVICE_MAX} per service`);
 }
@@ -460,18 +461,19 @@ function validateEndpoint(endpoint: EndpointSpec | undefined): void {
 
 /** Rejects port conflicts with other services. An ingress port is exclusive; host-mode ports can be shared. */
 function validatePortsFree(view: ClusterView, spec: ServiceSpec, ownId: string | undefined): void {
-  const wanted = new Map<string, "ingress" | "host">();
+  const requestedPorts = new Map<string, "ingress" | "host">();
   for (const port of spec.EndpointSpec?.Ports ?? []) {
     if (!port.PublishedPort) continue;
     const key = `${port.PublishedPort}/${port.Protocol ?? "tcp"}`;
-    if (wanted.get(key) !== "ingress") wanted.set(key, port.PublishMode ?? "ingress");
+    if (requestedPorts.get(key) !== "ingress")
+      requestedPorts.set(key, port.PublishMode ?? "ingress");
   }
-  if (wanted.size === 0) return;
+  if (requestedPorts.size === 0) return;
   for (const other of view.services()) {
     if (other.id === ownId) continue;
     const ports = [...(other.spec.EndpointSpec?.Ports ?? []), ...(other.endpoint?.ports ?? [])];
     for (const port of ports) {
-      const mode = wanted.get(`${port.PublishedPort ?? 0}/${port.Protocol ?? "tcp"}`);
+      const mode = requestedPorts.get(`${port.PublishedPort ?? 0}/${port.Protocol ?? "tcp"}`);
       const isHostPort = port.PublishMode === "host";
       if (!mode || (isHostPort && mode === "host")) continue;
       refuse(
@@ -492,13 +494,13 @@ function goNumber(value: number): string {
  */
 function validateTemplates(spec: ServiceSpec): void {
   const context = sampleTemplateContext(spec.Name, spec.Labels);
-  const check = (what: string, text: unknown, expand = expandTemplate) => {
+  const check = (fieldName: string, text: unknown, expand = expandTemplate) => {
     if (typeof text !== "string" || !text.includes("{{")) return;
     try {
       expand(text, context);
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      refuse(`expanding ${what} failed: ${error.message}`);
+      refuse(`expanding ${fieldName} failed: ${error.message}`);
     }
   };
   const container = spec.TaskTemplate.ContainerSpec;
@@ -515,9 +517,9 @@ function validateTemplates(spec: ServiceSpec): void {
  * daemon/cluster/convert/container.go.
  */
 function validateCredentialSpec(container: ContainerSpec): void {
-  const given = container.Privileges?.["CredentialSpec"];
-  if (typeof given !== "object" || given === null) return;
-  const kinds = Object.entries(given)
+  const credentialSpec = container.Privileges?.["CredentialSpec"];
+  if (typeof credentialSpec !== "object" || credentialSpec === null) return;
+  const kinds = Object.entries(credentialSpec)
     .filter(([, value]) => value !== "")
     .map(([kind]) => `"${kind.toLowerCase()}"`);
   const [first, second] = ['"config"', '"file"', '"registry"'].filter((kind) =>

@@ -88,19 +88,23 @@ function pairsToMap(report: Report, node: Node): Node {
       reportInvalidValue(report, item, "must be KEY=value");
       continue;
     }
-    const at = item.text.indexOf("=");
-    const key = at < 0 ? item.text : item.text.slice(0, at);
+    const separator = item.text.indexOf("=");
+    const key = separator < 0 ? item.text : item.text.slice(0, separator);
     const path = `${node.path}.${key}`;
-    entries.set(key, at < 0 ? nullNode(item, path) : textNode(item, item.text.slice(at + 1), path));
+    entries.set(
+      key,
+      separator < 0 ? nullNode(item, path) : textNode(item, item.text.slice(separator + 1), path),
+    );
   }
   return mapNode(node, entries);
 }
 
-function namesToMap(report: Report, node: Node, what: string): Node {
+function namesToMap(report: Report, node: Node, description: string): Node {
   if (node.kind !== "list") return node;
   const entries = new Map<string, Node>();
   for (const item of node.items) {
-    if (item.kind !== "scalar") reportInvalidValue(report, item, `must be the name of ${what}`);
+    if (item.kind !== "scalar")
+      reportInvalidValue(report, item, `must be the name of ${description}`);
     else if (entries.has(item.text)) reportInvalidValue(report, item, "duplicate entry: remove it");
     else entries.set(item.text, nullNode(item, `${node.path}.${item.text}`));
   }

@@ -58,7 +58,8 @@ export function composeToModel(input: ComposeInput): ComposeResult {
  * @throws {ClusterError} with code `invalid-argument` if the Compose files cannot be parsed.
  */
 export function neededContents(input: Omit<ComposeInput, "contents" | "stack">): string[] {
-  // Ignore invalid values here: composeToModel() reports them together with all other problems.
+  // Invalid values go into a report that is discarded, because composeToModel() reports them later with all other
+  // problems.
   const ignored = newReport(input.files);
   const file = readFiles(ignored, input);
   const services = sectionOf(ignored, file, "services");
@@ -90,8 +91,8 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
 function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
   const length = files.reduce((sum, { text }) => sum + text.length, 0);
   if (length > TEXT_LENGTH_MAX) {
-    const why = `The Compose files have ${length} characters, more than the limit of ${TEXT_LENGTH_MAX}: split the stack`;
-    reportProblem(report, undefined, why);
+    const message = `The Compose files have ${length} characters, more than the limit of ${TEXT_LENGTH_MAX}: split the stack`;
+    reportProblem(report, undefined, message);
     throwProblems(report);
   }
   for (const [name, value] of Object.entries(env)) {
@@ -113,10 +114,10 @@ function sectionOf(report: Report, file: Mapping | undefined, name: string): Map
 
 function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeResult["model"] {
   const { stack, env, contents } = input;
-  const given = { report, stack, env, contents };
+  const inputs = { report, stack, env, contents };
   const data = {
-    secrets: readData(given, "secret", sectionOf(report, file, "secrets")),
-    configs: readData(given, "config", sectionOf(report, file, "configs")),
+    secrets: readData(inputs, "secret", sectionOf(report, file, "secrets")),
+    configs: readData(inputs, "config", sectionOf(report, file, "configs")),
   };
   const declared = {
     networks: readSection(report, stack, file, "networks"),
@@ -128,13 +129,13 @@ function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeR
   }
   const externals = { secrets: new Set<string>(), configs: new Set<string>() };
   const context: Context = {
-    ...given,
+    ...inputs,
     namedFiles: { bytes: 0 },
     declared: (section, key) => declared[section].get(key),
     dataName: (section, key) => {
-      const found = data[section].names.get(key);
-      if (found?.isExternal) externals[section].add(found.name);
-      return found?.name;
+      const resource = data[section].names.get(key);
+      if (resource?.isExternal) externals[section].add(resource.name);
+      return resource?.name;
     },
   };
   const { services, networkKeys } = readServices(context, file);
@@ -164,16 +165,16 @@ function readSection(
   file: Mapping,
   section: "networks" | "volumes",
 ): Map<string, Declared> {
-  const found = new Map<string, Declared>();
+  const declarations = new Map<string, Declared>();
   for (const [key, node] of sectionOf(report, file, section)?.entries ?? []) {
-    // On an external network these keys cause only a warning, because `docker stack deploy` ignores them and many
-    // existing files have them.
+    // On an external network, the keys in `ignored` cause a warning instead of an error. `docker stack deploy` ignores
+    // them, and many existing files have them.
     const ignored = section === "networks" ? ["driver", "driver_opts", "ipam"] : [];
     const declared = readDeclared(report, { stack, key, ignored }, node);
     if (declared.map) checkKeys(report, section.slice(0, -1), declared.map);
-    found.set(key, declared);
+    declarations.set(key, declared);
   }
-  return found;
+  return declarations;
 }
 
 /** Converts all services, and collects the keys of the networks that they use. */
@@ -205,9 +206,9 @@ function readServices(
         node,
         'a service name may contain only letters, digits, ".", "_" and "-"',
       );
-    const found = readService(context, key, node, section);
-    services.push(found.spec);
-    for (const network of found.networkKeys) networkKeys.add(network);
+    const service = readService(context, key, node, section);
+    services.push(service.spec);
+    for (const network of service.networkKeys) networkKeys.add(network);
   }
   checkStartOrder(report, context.stack, section, services);
   return { services: byName(services), networkKeys };

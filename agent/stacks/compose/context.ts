@@ -37,17 +37,18 @@ export function readDeclared(
   if (!map && !isNull(node)) reportInvalidValue(report, node, "must be a map or empty");
   const external = child(map, "external");
   const isExternal = external?.kind === "map" ? true : (readBoolean(report, external) ?? false);
-  const given = readText(report, child(map, "name")) || readText(report, child(external, "name"));
-  const foreign = ["file", "content", "environment", "driver", "driver_opts", "ipam"].find(
+  const explicitName =
+    readText(report, child(map, "name")) || readText(report, child(external, "name"));
+  const conflictingKey = ["file", "content", "environment", "driver", "driver_opts", "ipam"].find(
     (name) => isExternal && !isNull(child(map, name)),
   );
-  if (map && foreign !== undefined) {
-    const tell = ignored.includes(foreign) ? warn : reportInvalidValue;
-    tell(
+  if (map && conflictingKey !== undefined) {
+    const reportConflict = ignored.includes(conflictingKey) ? warn : reportInvalidValue;
+    reportConflict(
       report,
       map,
-      `${foreign} has no effect on an external resource: remove ${foreign} or external`,
+      `${conflictingKey} has no effect on an external resource: remove ${conflictingKey} or external`,
     );
   }
-  return { name: given || (isExternal ? key : `${stack}_${key}`), isExternal, map };
+  return { name: explicitName || (isExternal ? key : `${stack}_${key}`), isExternal, map };
 }

@@ -23,15 +23,15 @@ export type DataSection = {
   models: DataModel[];
 };
 
-type Given = Pick<Context, "report" | "stack" | "env" | "contents">;
+type Inputs = Pick<Context, "report" | "stack" | "env" | "contents">;
 
 /** Converts the file's top-level `secrets` or `configs` section. */
 export function readData(
-  given: Given,
+  inputs: Inputs,
   kind: "secret" | "config",
   section: Mapping | undefined,
 ): DataSection {
-  const { report, stack } = given;
+  const { report, stack } = inputs;
   const names: DataSection["names"] = new Map();
   const models: DataModel[] = [];
   for (const [key, node] of section?.entries ?? []) {
@@ -39,22 +39,22 @@ export function readData(
     if (map) checkKeys(report, kind, map);
     names.set(key, { name, isExternal });
     if (isExternal) continue;
-    const data = readContents(given, kind, node);
+    const data = readContents(inputs, kind, node);
     if (!data) continue;
     const templating = readText(report, child(map, "template_driver"));
     // An explicit `name:` is used unchanged, without a digest.
     const hasName = !isNull(child(map, "name"));
-    const full = hasName ? name : digestName(name, data, templating);
-    if (full.length > NAME_LENGTH_MAX) {
+    const fullName = hasName ? name : digestName(name, data, templating);
+    if (fullName.length > NAME_LENGTH_MAX) {
       reportInvalidValue(
         report,
         node,
-        `the full name ${full} is longer than ${NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
+        `the full name ${fullName} is longer than ${NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
       );
     }
-    names.set(key, { name: full, isExternal });
+    names.set(key, { name: fullName, isExternal });
     models.push({
-      Name: full,
+      Name: fullName,
       Labels: stackLabels(stack, readTextMap(report, child(map, "labels"))),
       ...(templating ? { Templating: { Name: templating } } : {}),
       Data: data.toString("base64"),
@@ -68,12 +68,12 @@ export function readData(
  * data, so that truncated names stay distinct.
  */
 function digestName(name: string, data: Buffer, templating: string | undefined): string {
-  const room = NAME_LENGTH_MAX - DIGEST_LENGTH - 1;
-  if (name.length <= room || name.length > NAME_LENGTH_MAX) {
+  const prefixLengthMax = NAME_LENGTH_MAX - DIGEST_LENGTH - 1;
+  if (name.length <= prefixLengthMax || name.length > NAME_LENGTH_MAX) {
     return `${name}-${digestOf(data, templating)}`;
   }
-  const named = Buffer.concat([data, Buffer.from(`\0${name}`)]);
-  return `${name.slice(0, room)}-${digestOf(named, templating)}`;
+  const dataWithName = Buffer.concat([data, Buffer.from(`\0${name}`)]);
+  return `${name.slice(0, prefixLengthMax)}-${digestOf(dataWithName, templating)}`;
 }
 
 function digestOf(data: Uint8Array, templating: string | undefined): string {
@@ -83,7 +83,7 @@ function digestOf(data: Uint8Array, templating: string | undefined): string {
 }
 
 function readContents(
-  { report, env, contents }: Given,
+  { report, env, contents }: Inputs,
   kind: string,
   node: Node,
 ): Buffer | undefined {
@@ -91,18 +91,19 @@ function readContents(
   const [source, other] = sources;
   const value = source && child(node, source);
   if (!value || other !== undefined) {
-    const why = other === undefined ? "has no data" : `has both ${source} and ${other}`;
+    const problem = other === undefined ? "has no data" : `has both ${source} and ${other}`;
     reportInvalidValue(
       report,
       node,
-      `the ${kind} ${why}: set exactly one of ${SOURCES.join(", ")}, or set external: true`,
+      `the ${kind} ${problem}: set exactly one of ${SOURCES.join(", ")}, or set external: true`,
     );
     return undefined;
   }
   const text = readText(report, value);
   if (text === undefined) return undefined;
   if (source === "content" && kind === "secret") {
-    // Compose files are stored with the stack and can be displayed, which would expose the secret.
+    // Reject inline secrets: the Compose files are stored with the stack and can be displayed, which would expose the
+    // secret.
     reportInvalidValue(
       report,
       value,
@@ -128,7 +129,7 @@ export function readReferences(
   node: Node | undefined,
 ): Record<string, unknown>[] {
   const { report } = context;
-  const found: { name: string; File: Record<string, unknown> }[] = [];
+  const references: { name: string; File: Record<string, unknown> }[] = [];
   for (const item of readList(report, node)?.items ?? []) {
     const reference = readMap(report, item);
     if (!reference) continue;
@@ -136,12 +137,13 @@ export function readReferences(
     const source = readText(report, child(reference, "source"));
     const name = source === undefined ? undefined : context.dataName(section, source);
     if (source === undefined || name === undefined) {
-      const which = source === undefined ? "`source` is required" : missing(section, source);
-      reportInvalidValue(report, child(reference, "source") ?? reference, which);
+      const message =
+        source === undefined ? "`source` is required" : undefinedReferenceMessage(section, source);
+      reportInvalidValue(report, child(reference, "source") ?? reference, message);
       continue;
     }
     const text = (key: string) => readText(report, child(reference, key));
-    found.push({
+    references.push({
       name,
       File: {
         Name: text("target") || source,
@@ -152,13 +154,13 @@ export function readReferences(
     });
   }
   // Sort by name, so that reordering the file does not update the service.
-  found.sort((a, b) => compareTexts(a.name, b.name));
+  references.sort((a, b) => compareTexts(a.name, b.name));
   const [idField, nameField] =
     section === "secrets" ? ["SecretID", "SecretName"] : ["ConfigID", "ConfigName"];
-  return found.map(({ name, File }) => ({ File, [idField]: "", [nameField]: name }));
+  return references.map(({ name, File }) => ({ File, [idField]: "", [nameField]: name }));
 }
 
-function missing(section: string, source: string): string {
+function undefinedReferenceMessage(section: string, source: string): string {
   return `not defined: add \`${source}:\` to the top-level ${section}`;
 }
 

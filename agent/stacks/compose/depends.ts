@@ -18,9 +18,9 @@ const CONDITIONS = {
   service_healthy: "healthy",
   service_completed_successfully: "completed",
 } as const satisfies Record<string, StartCondition>;
-// Object.keys() returns string[], but CONDITIONS has no other keys.
-const WORDS = Object.keys(CONDITIONS) as (keyof typeof CONDITIONS)[];
-const RESTARTS = "ignored: a service is not restarted when its dependencies are updated";
+// The cast is safe: Object.keys() is typed as string[], but returns exactly the keys of CONDITIONS.
+const CONDITION_NAMES = Object.keys(CONDITIONS) as (keyof typeof CONDITIONS)[];
+const RESTART_WARNING = "ignored: a service is not restarted when its dependencies are updated";
 
 /**
  * Returns the `shoal.depends-on` label for a service, or an empty object if the service has no dependencies. `services`
@@ -36,15 +36,18 @@ export function dependsOnLabel(
   for (const [key, item] of readMap(report, node)?.entries ?? []) {
     const map = readMap(report, item);
     if (map) checkKeys(report, "service.depends_on.*", map);
-    const word = readEnum(report, child(map, "condition"), WORDS) ?? "service_started";
+    const conditionName =
+      readEnum(report, child(map, "condition"), CONDITION_NAMES) ?? "service_started";
     const restart = child(map, "restart");
-    if (restart && readBoolean(report, restart)) warn(report, restart, RESTARTS);
+    if (restart && readBoolean(report, restart)) warn(report, restart, RESTART_WARNING);
     if (services.entries.has(key)) {
-      dependencies.push({ serviceName: `${stack}_${key}`, condition: CONDITIONS[word] });
+      dependencies.push({ serviceName: `${stack}_${key}`, condition: CONDITIONS[conditionName] });
     } else if (readBoolean(report, child(map, "required")) ?? true) {
-      const near = nearestName(key, [...services.entries.keys()]);
+      const suggestion = nearestName(key, [...services.entries.keys()]);
       const hint =
-        near === undefined ? "remove the dependency, or add the service" : `did you mean ${near}?`;
+        suggestion === undefined
+          ? "remove the dependency, or add the service"
+          : `did you mean ${suggestion}?`;
       reportInvalidValue(report, item, `service ${key} is not defined: ${hint}`);
     }
   }

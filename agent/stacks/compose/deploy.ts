@@ -24,8 +24,8 @@ const MODES = ["replicated", "global", "replicated-job", "global-job"] as const;
 const CONDITIONS = ["none", "on-failure", "any"] as const;
 
 /**
- * Returns the section of `parent` whose key is the last segment of the dotted `path`, or `undefined` if there is none.
- * Unsupported keys in the section are reported.
+ * Returns a nested section of the Compose file, and reports its unsupported keys. For example, the path
+ * `service.deploy.resources` selects the `resources` key of `parent`. Returns `undefined` if the key is absent.
  */
 function section(report: Report, parent: Node | undefined, path: string): Mapping | undefined {
   const map = readMap(report, child(parent, path.slice(path.lastIndexOf(".") + 1)));
@@ -53,10 +53,10 @@ export function readMode(
       `a ${mode} service runs one task per node and cannot set a replica count`,
     );
   }
-  const counted = count === undefined ? {} : { MaxConcurrent: count, TotalCompletions: count };
+  const jobCounts = count === undefined ? {} : { MaxConcurrent: count, TotalCompletions: count };
   if (mode === "global") return { Global: {} };
   if (mode === "global-job") return { GlobalJob: {} };
-  if (mode === "replicated-job") return { ReplicatedJob: counted };
+  if (mode === "replicated-job") return { ReplicatedJob: jobCounts };
   return { Replicated: count === undefined ? {} : { Replicas: count } };
 }
 
@@ -100,7 +100,7 @@ export function readResources(
   const pidsNode = child(limits, "pids") ?? child(service, "pids_limit");
   const pids = readInteger(report, pidsNode, { min: -1 });
   const limit = {
-    ...amounts(
+    ...readCpuAndMemory(
       report,
       child(limits, "cpus") ?? child(service, "cpus"),
       child(limits, "memory") ?? child(service, "mem_limit"),
@@ -110,7 +110,7 @@ export function readResources(
   };
   const generic = genericResources(report, child(reservations, "generic_resources"));
   const reservation = {
-    ...amounts(report, child(reservations, "cpus"), child(reservations, "memory")),
+    ...readCpuAndMemory(report, child(reservations, "cpus"), child(reservations, "memory")),
     ...(generic.length > 0 ? { GenericResources: generic } : {}),
   };
   return {
@@ -126,7 +126,7 @@ export function readResources(
   };
 }
 
-function amounts(report: Report, cpus: Node | undefined, memory: Node | undefined) {
+function readCpuAndMemory(report: Report, cpus: Node | undefined, memory: Node | undefined) {
   const nano = readNanoCpus(report, cpus);
   const bytes = readSizeBytes(report, memory);
   return { ...(nano ? { NanoCPUs: nano } : {}), ...(bytes ? { MemoryBytes: bytes } : {}) };
@@ -172,17 +172,17 @@ export function readDeviceRequests(
       );
     }
     const isGpu = path === "service.gpus[]";
-    const words = [
+    const allCapabilities = [
       ...(isGpu && !capabilities?.includes("gpu") ? ["gpu"] : []),
       ...(capabilities ?? []),
     ];
-    if (words.length === 0)
+    if (allCapabilities.length === 0)
       reportInvalidValue(report, device, "`capabilities` is required, for example [gpu]");
     return [
       {
         ...(driver ? { Driver: driver } : {}),
         ...(ids ? { DeviceIDs: ids } : { Count: count ?? -1 }),
-        Capabilities: [words],
+        Capabilities: [allCapabilities],
         ...(options ? { Options: options } : {}),
       },
     ];
@@ -214,12 +214,12 @@ function readRestart(report: Report, node: Node | undefined): RestartPolicy | un
   if (node?.kind === "scalar" && node.value === false) return { Condition: "none" };
   const text = readText(report, node);
   if (!node || !text) return undefined;
-  const [word = "", attempts, ...more] = text.split(":");
-  if (word === "on-failure" && more.length === 0 && /^\d+$/.test(attempts ?? "0")) {
+  const [policy = "", attempts, ...extra] = text.split(":");
+  if (policy === "on-failure" && extra.length === 0 && /^\d+$/.test(attempts ?? "0")) {
     return { Condition: "on-failure", MaxAttempts: Number(attempts ?? 0) };
   }
-  if (attempts === undefined && word === "no") return { Condition: "none" };
-  if (attempts === undefined && ["always", "unless-stopped"].includes(word)) {
+  if (attempts === undefined && policy === "no") return { Condition: "none" };
+  if (attempts === undefined && ["always", "unless-stopped"].includes(policy)) {
     return { Condition: "any" };
   }
   reportInvalidValue(report, node, 'must be "no", always, unless-stopped or on-failure[:attempts]');

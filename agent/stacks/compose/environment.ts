@@ -22,11 +22,11 @@ export const NAMED_FILES_BYTES_MAX = 2 * 1024 * 1024;
  */
 export function readEnvironment(context: Context, service: Node): string[] {
   const { report, env } = context;
-  const found: Variables = new Map();
+  const result: Variables = new Map();
   const add = (variables: Variables) => {
     for (const [name, value] of variables) {
-      const isFilled = !value && Object.hasOwn(env, name);
-      found.set(name, isFilled ? (env[name] ?? "") : value);
+      const usesClientValue = !value && Object.hasOwn(env, name);
+      result.set(name, usesClientValue ? (env[name] ?? "") : value);
     }
   };
   for (const item of readList(report, child(service, "env_file"))?.items ?? []) {
@@ -38,7 +38,7 @@ export function readEnvironment(context: Context, service: Node): string[] {
     if (text !== undefined) add(parseLines(context, child(file, "path") ?? file, text));
   }
   add(readNullableMap(report, child(service, "environment")) ?? new Map());
-  return [...found]
+  return [...result]
     .map(([name, value]) => (value === null ? name : `${name}=${value}`))
     .sort(compareTexts);
 }
@@ -65,8 +65,8 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
   const base64 = contents[path] ?? "";
   namedFiles.bytes += Buffer.byteLength(base64, "base64");
   if (namedFiles.bytes > NAMED_FILES_BYTES_MAX) {
-    const why = `env_file and label_file contents exceed ${NAMED_FILES_BYTES_MAX} bytes across all services`;
-    reportInvalidValue(report, node, `${why}: shrink the files or split the stack`);
+    const problem = `env_file and label_file contents exceed ${NAMED_FILES_BYTES_MAX} bytes across all services`;
+    reportInvalidValue(report, node, `${problem}: shrink the files or split the stack`);
     return undefined;
   }
   const text = decodeText(Buffer.from(base64, "base64"));
@@ -79,13 +79,13 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
  * starts a comment line. Source: docker/cli pkg/kvfile.
  */
 function parseLines({ report, env }: Context, node: Node, text: string): Variables {
-  const found: Variables = new Map();
+  const result: Variables = new Map();
   for (const [index, raw] of text.split(/\r?\n/).entries()) {
     const line = raw.trimStart();
     if (line === "" || line.startsWith("#")) continue;
-    const at = line.indexOf("=");
-    const name = at < 0 ? line : line.slice(0, at);
-    const value = at < 0 ? undefined : line.slice(at + 1);
+    const separator = line.indexOf("=");
+    const name = separator < 0 ? line : line.slice(0, separator);
+    const value = separator < 0 ? undefined : line.slice(separator + 1);
     if (name === "" || /\s/.test(name)) {
       reportInvalidValue(report, node, `line ${index + 1} of the file must be NAME=value`);
       continue;
@@ -99,10 +99,10 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
         `the quotes around the value of ${name} become part of the value: remove them from the file`,
       );
     }
-    if (value !== undefined) found.set(name, value);
-    else if (Object.hasOwn(env, name)) found.set(name, env[name] ?? "");
+    if (value !== undefined) result.set(name, value);
+    else if (Object.hasOwn(env, name)) result.set(name, env[name] ?? "");
   }
-  return found;
+  return result;
 }
 
 /** Returns the `env_file` and `label_file` paths of a service. */

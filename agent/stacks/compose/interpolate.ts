@@ -115,13 +115,13 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       const end = closingBrace(rest);
       if (end < 0)
         throw new InterpolationError("unclosed ${: add }, or write $$ for a literal dollar sign");
-      out += braced(rest.slice(1, end), expansion, depth);
+      out += expandBraced(rest.slice(1, end), expansion, depth);
       rest = rest.slice(end + 1);
       continue;
     }
     const name = NAME.exec(rest)?.[0];
-    const isPlain = name === undefined || (isHash && !Object.hasOwn(expansion.env, name));
-    if (expansion.isDefault && isPlain) {
+    const isLiteral = name === undefined || (isHash && !Object.hasOwn(expansion.env, name));
+    if (expansion.isDefault && isLiteral) {
       out += "$";
       continue;
     }
@@ -146,7 +146,7 @@ function closingBrace(text: string): number {
   return -1;
 }
 
-function braced(inner: string, expansion: Expansion, depth: number): string {
+function expandBraced(inner: string, expansion: Expansion, depth: number): string {
   const { env } = expansion;
   const name = NAME.exec(inner)?.[0];
   const match = /^(:?[-?+])?([\s\S]*)$/.exec(inner.slice(name?.length ?? 0));
@@ -158,15 +158,15 @@ function braced(inner: string, expansion: Expansion, depth: number): string {
   }
   if (operator === undefined) return valueOf(name, expansion);
   const value = Object.hasOwn(env, name) ? env[name] : undefined;
-  const isGiven = operator.startsWith(":") ? Boolean(value) : value !== undefined;
-  const then = () => expand(word, expansion, depth + 1);
+  const isSet = operator.startsWith(":") ? Boolean(value) : value !== undefined;
+  const expandWord = () => expand(word, expansion, depth + 1);
   if (operator.endsWith("-")) {
-    return isGiven ? (value ?? "") : expand(word, { ...expansion, isDefault: true }, depth + 1);
+    return isSet ? (value ?? "") : expand(word, { ...expansion, isDefault: true }, depth + 1);
   }
-  if (operator.endsWith("+")) return isGiven ? then() : "";
-  if (isGiven) return value ?? "";
+  if (operator.endsWith("+")) return isSet ? expandWord() : "";
+  if (isSet) return value ?? "";
   throw new InterpolationError(
-    `the variable ${name} is required${word === "" ? "" : `: ${then()}`}`,
+    `the variable ${name} is required${word === "" ? "" : `: ${expandWord()}`}`,
   );
 }
 

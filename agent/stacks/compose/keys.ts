@@ -108,8 +108,11 @@ export function checkKeys(report: Report, section: string, map: Mapping): void {
     if (key.startsWith("x-")) continue;
     const rule = Object.hasOwn(rules, key) ? rules[key] : undefined;
     if (!rule) {
-      const near = nearestName(key, Object.keys(rules));
-      const hint = near === undefined ? "remove it, or prefix it with x-" : `did you mean ${near}?`;
+      const suggestion = nearestName(key, Object.keys(rules));
+      const hint =
+        suggestion === undefined
+          ? "remove it, or prefix it with x-"
+          : `did you mean ${suggestion}?`;
       reportInvalidKey(report, node, `unknown key: ${hint}`);
     } else if ("error" in rule) reportInvalidKey(report, node, rule.error);
     else if ("warning" in rule) warn(report, node, `ignored: ${rule.warning}`);

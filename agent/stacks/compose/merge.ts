@@ -11,7 +11,10 @@ import { assert } from "../../../core/assert.ts";
 import { listNode, mapNode, type List, type Mapping, type Node, plain } from "./node.ts";
 import { compareTexts } from "./order.ts";
 
-/** For each list path, the function that returns an item's identity. `*` stands for a user-defined name. */
+/**
+ * Maps the path of a list to a function that returns an item's identity. When files are merged, items with the same
+ * identity replace each other. `*` stands for a user-defined name.
+ */
 const KEYED_LISTS: Readonly<Record<string, (item: Mapping) => string>> = {
   "services.*.ports": portKey,
   "services.*.volumes": (item) => textOf(item, "target"),
@@ -27,8 +30,8 @@ const REPLACED = new Set([
   "services.*.networks.*.aliases",
 ]);
 /** Sections whose keys are user-defined names. */
-const NAMED = new Set(["services", "networks", "volumes", "secrets", "configs"]);
-const NAMED_WITHIN = new Set(["services.*.networks", "services.*.ulimits"]);
+const NAME_KEYED_SECTIONS = new Set(["services", "networks", "volumes", "secrets", "configs"]);
+const NAME_KEYED_SERVICE_MAPS = new Set(["services.*.networks", "services.*.ulimits"]);
 /**
  * The Compose key that marks a resource as external. If a later file adds this key, the resource's earlier definition
  * is discarded, because its settings no longer apply.
@@ -44,55 +47,56 @@ export function mergeFiles(files: readonly Mapping[]): Mapping {
   return sortMounts(merged, files.length > 1);
 }
 
-function mergeNodes(base: Node, over: Node, path: string): Node {
-  if (over.tag === "override" || REPLACED.has(path)) return over;
-  if (base.kind === "map" && over.kind === "map") return mergeMaps(base, over, path);
-  if (base.kind === "list" && over.kind === "list") return mergeLists(base, over, path);
+function mergeNodes(base: Node, override: Node, path: string): Node {
+  if (override.tag === "override" || REPLACED.has(path)) return override;
+  if (base.kind === "map" && override.kind === "map") return mergeMaps(base, override, path);
+  if (base.kind === "list" && override.kind === "list") return mergeLists(base, override, path);
   // An empty value in the later file, such as a bare `web:`, keeps the map from the earlier file.
-  const saysNothing = over.kind === "scalar" && over.value === null && base.kind === "map";
-  return saysNothing ? base : over;
+  const isEmptyOverride =
+    override.kind === "scalar" && override.value === null && base.kind === "map";
+  return isEmptyOverride ? base : override;
 }
 
-function mergeMaps(base: Mapping, over: Mapping, path: string): Mapping {
-  const isOther =
-    (path === "services.*.logging" && isOtherDriver(base, over)) ||
-    (over.entries.has(EXTERNAL_KEY) &&
+function mergeMaps(base: Mapping, override: Mapping, path: string): Mapping {
+  const discardsBase =
+    (path === "services.*.logging" && isOtherDriver(base, override)) ||
+    (override.entries.has(EXTERNAL_KEY) &&
       !path.startsWith("services.") &&
       !base.entries.has(EXTERNAL_KEY));
-  const entries = new Map(isOther ? [] : base.entries);
-  for (const [key, value] of over.entries) {
+  const entries = new Map(discardsBase ? [] : base.entries);
+  for (const [key, value] of override.entries) {
     const before = entries.get(key);
     if (value.tag === "reset") entries.delete(key);
-    else entries.set(key, before ? mergeNodes(before, value, below(path, key)) : value);
+    else entries.set(key, before ? mergeNodes(before, value, childPath(path, key)) : value);
   }
-  return { ...mapNode(over, entries), at: base.at };
+  return { ...mapNode(override, entries), at: base.at };
 }
 
-function mergeLists(base: List, over: List, path: string): List {
+function mergeLists(base: List, override: List, path: string): List {
   const keyOf = KEYED_LISTS[path];
   const identityOf = (item: Node) =>
     keyOf && item.kind === "map" ? keyOf(item) : JSON.stringify(plain(item));
   if (keyOf) {
-    const replaced = new Set(over.items.map(identityOf));
-    return listNode(over, [
+    const replaced = new Set(override.items.map(identityOf));
+    return listNode(override, [
       ...base.items.filter((item) => !replaced.has(identityOf(item))),
-      ...over.items,
+      ...override.items,
     ]);
   }
-  const known = new Set(base.items.map(identityOf));
-  return listNode(over, [
+  const baseIdentities = new Set(base.items.map(identityOf));
+  return listNode(override, [
     ...base.items,
-    ...over.items.filter((item) => !known.has(identityOf(item))),
+    ...override.items.filter((item) => !baseIdentities.has(identityOf(item))),
   ]);
 }
 
-function below(path: string, key: string): string {
-  const shown = NAMED.has(path) || NAMED_WITHIN.has(path) ? "*" : key;
-  return path === "" ? shown : `${path}.${shown}`;
+function childPath(path: string, key: string): string {
+  const segment = NAME_KEYED_SECTIONS.has(path) || NAME_KEYED_SERVICE_MAPS.has(path) ? "*" : key;
+  return path === "" ? segment : `${path}.${segment}`;
 }
 
-function isOtherDriver(base: Mapping, over: Mapping): boolean {
-  const driver = textOf(over, "driver");
+function isOtherDriver(base: Mapping, override: Mapping): boolean {
+  const driver = textOf(override, "driver");
   return driver !== "" && driver !== textOf(base, "driver");
 }
 

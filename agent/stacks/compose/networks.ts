@@ -38,8 +38,8 @@ export function readAttachments(
   for (const [key, value] of entries) {
     const declared = context.declared("networks", key);
     if (!declared) {
-      const why = `undefined network: add \`${key}:\` to the top-level networks`;
-      if (value) reportInvalidValue(report, value, why);
+      const message = `undefined network: add \`${key}:\` to the top-level networks`;
+      if (value) reportInvalidValue(report, value, message);
       continue;
     }
     const { name } = declared;

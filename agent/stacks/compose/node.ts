@@ -24,29 +24,29 @@ export type List = Common & { kind: "list"; items: Node[] };
 export type Mapping = Common & { kind: "map"; entries: Map<string, Node> };
 export type Node = Scalar | List | Mapping;
 
-/** Creates a string node with the same source position as the node `like`. */
-export function textNode(like: Node, text: string, path = like.path): Scalar {
-  return { kind: "scalar", value: text, text, at: like.at, path };
+/** Creates a string node with the same source position as `origin`. */
+export function textNode(origin: Node, text: string, path = origin.path): Scalar {
+  return { kind: "scalar", value: text, text, at: origin.at, path };
 }
 
-export function nullNode(like: Node, path = like.path): Scalar {
-  return { kind: "scalar", value: null, text: "", at: like.at, path };
+export function nullNode(origin: Node, path = origin.path): Scalar {
+  return { kind: "scalar", value: null, text: "", at: origin.at, path };
 }
 
-export function listNode(like: Node, items: Node[]): List {
-  return { ...placeOf(like), kind: "list", items };
+export function listNode(origin: Node, items: Node[]): List {
+  return { ...metadataOf(origin), kind: "list", items };
 }
 
-export function mapNode(like: Node, entries: Iterable<[string, Node]>): Mapping {
-  return { ...placeOf(like), kind: "map", entries: new Map(entries) };
+export function mapNode(origin: Node, entries: Iterable<[string, Node]>): Mapping {
+  return { ...metadataOf(origin), kind: "map", entries: new Map(entries) };
 }
 
-/** Creates a map node of strings with the same source position as the node `like`. Undefined fields are omitted. */
-export function textsNode(like: Node, fields: Record<string, string | undefined>): Mapping {
-  const given = Object.entries(fields).filter((field) => field[1] !== undefined);
+/** Creates a map node of strings with the same source position as `origin`. Undefined fields are omitted. */
+export function textsNode(origin: Node, fields: Record<string, string | undefined>): Mapping {
+  const defined = Object.entries(fields).filter((field) => field[1] !== undefined);
   return mapNode(
-    like,
-    given.map(([key, text = ""]) => [key, textNode(like, text, `${like.path}.${key}`)]),
+    origin,
+    defined.map(([key, text = ""]) => [key, textNode(origin, text, `${origin.path}.${key}`)]),
   );
 }
 
@@ -61,6 +61,6 @@ export function plain(node: Node): unknown {
   return Object.fromEntries([...node.entries].map(([key, value]) => [key, plain(value)]));
 }
 
-function placeOf({ at, path, keyAt, tag }: Node): Common {
+function metadataOf({ at, path, keyAt, tag }: Node): Common {
   return { at, path, ...(keyAt ? { keyAt } : {}), ...(tag ? { tag } : {}) };
 }

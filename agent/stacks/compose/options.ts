@@ -28,7 +28,8 @@ type OptionName = keyof ContainerOptions;
 type Read = (report: Report, node: Node) => unknown;
 
 const RATE_MAX = Number.MAX_SAFE_INTEGER;
-const whole: Read = (report, node) => readInteger(report, node, { min: -1_000, max: RATE_MAX });
+const readAnyInteger: Read = (report, node) =>
+  readInteger(report, node, { min: -1_000, max: RATE_MAX });
 /**
  * Matches the `pull_policy` values that ask for periodic pulls. They are accepted but have no effect, because by
  * default every new task already checks the registry.
@@ -52,7 +53,7 @@ const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   cpu_quota: ["CpuQuota", readMicroseconds],
   cpu_rt_period: ["CpuRealtimePeriod", readMicroseconds],
   cpu_rt_runtime: ["CpuRealtimeRuntime", readMicroseconds],
-  cpu_shares: ["CpuShares", whole],
+  cpu_shares: ["CpuShares", readAnyInteger],
   cpuset: ["CpusetCpus", readText],
   device_cgroup_rules: ["DeviceCgroupRules", readTexts],
   domainname: ["Domainname", readText],
@@ -60,7 +61,7 @@ const OPTIONS: Readonly<Record<string, [OptionName, Read]>> = {
   ipc: ["IpcMode", readText],
   mac_address: ["MacAddress", readText],
   mem_reservation: ["MemoryReservation", readSizeBytes],
-  mem_swappiness: ["MemorySwappiness", whole],
+  mem_swappiness: ["MemorySwappiness", readAnyInteger],
   memswap_limit: ["MemorySwap", readSwap],
   oom_kill_disable: ["OomKillDisable", readBoolean],
   pid: ["PidMode", readText],
@@ -88,7 +89,7 @@ export type FoundOptions = {
 export function readOptions(
   report: Report,
   service: Mapping,
-  found: FoundOptions,
+  collected: FoundOptions,
 ): ContainerOptions | undefined {
   const options = new Map<OptionName, unknown>();
   for (const [key, [name, read]] of Object.entries(OPTIONS)) {
@@ -103,7 +104,7 @@ export function readOptions(
   const gpus = child(service, "gpus");
   const isAllGpus = gpus?.kind === "scalar" && gpus.text === "all";
   const requests = [
-    ...found.deviceRequests,
+    ...collected.deviceRequests,
     ...(isAllGpus
       ? [{ Count: -1, Capabilities: [["gpu"]] }]
       : readDeviceRequests(report, gpus, "service.gpus[]")),
@@ -112,9 +113,9 @@ export function readOptions(
   if (cdi.length > 0) requests.push({ Driver: "cdi", DeviceIDs: cdi });
   if (devices.length > 0) options.set("Devices", devices);
   if (requests.length > 0) options.set("DeviceRequests", requests);
-  if (found.binds.length > 0) options.set("Binds", found.binds);
-  if (Object.keys(found.addresses).length > 0) options.set("Addresses", found.addresses);
-  if (found.networkMode !== undefined) options.set("NetworkMode", found.networkMode);
+  if (collected.binds.length > 0) options.set("Binds", collected.binds);
+  if (Object.keys(collected.addresses).length > 0) options.set("Addresses", collected.addresses);
+  if (collected.networkMode !== undefined) options.set("NetworkMode", collected.networkMode);
   // The cast is safe because each value was validated against its option's type.
   return options.size === 0 ? undefined : (Object.fromEntries(options) as ContainerOptions);
 }
@@ -134,11 +135,11 @@ function readPullPolicy(report: Report, node: Node): string | undefined {
   const policy = Object.hasOwn(PULL_POLICIES, text) ? PULL_POLICIES[text] : undefined;
   if (policy !== undefined) return policy;
   if (REFRESH_POLICY.test(text)) return undefined;
-  const why =
+  const message =
     text === "build"
       ? "nodes do not build images: build and push the image, then use always or missing"
       : "must be always, missing, never, daily, weekly, every_<duration> (such as every_12h) or refresh";
-  reportInvalidValue(report, node, why);
+  reportInvalidValue(report, node, message);
   return undefined;
 }
 
@@ -146,8 +147,8 @@ function readTmpfs(report: Report, node: Node): Record<string, string> {
   const lines = readTexts(report, node) ?? [];
   return Object.fromEntries(
     lines.map((line) => {
-      const at = line.indexOf(":");
-      return at < 0 ? [line, ""] : [line.slice(0, at), line.slice(at + 1)];
+      const separator = line.indexOf(":");
+      return separator < 0 ? [line, ""] : [line.slice(0, separator), line.slice(separator + 1)];
     }),
   );
 }
@@ -180,12 +181,12 @@ function readDevices(
     const [first = "", second, third] = text.split(":");
     if (item.kind === "map") checkKeys(report, "service.devices[]", item);
     const host = item.kind === "map" ? (readText(report, child(item, "source")) ?? "") : first;
-    const inside = item.kind === "map" ? readText(report, child(item, "target")) : second;
-    const rights = item.kind === "map" ? readText(report, child(item, "permissions")) : third;
+    const containerPath = item.kind === "map" ? readText(report, child(item, "target")) : second;
+    const permissions = item.kind === "map" ? readText(report, child(item, "permissions")) : third;
     const device = {
       PathOnHost: host,
-      PathInContainer: inside || host,
-      CgroupPermissions: rights || "rwm",
+      PathInContainer: containerPath || host,
+      CgroupPermissions: permissions || "rwm",
     };
     if (CONTAINER_OPTIONS.Devices.kind.accepts([device])) devices.push(device);
     else reportInvalidValue(report, item, `must be ${CONTAINER_OPTIONS.Devices.kind.syntax}`);
@@ -196,8 +197,8 @@ function readDevices(
 const RATES = [
   ["device_read_bps", "BlkioDeviceReadBps", readSizeBytes],
   ["device_write_bps", "BlkioDeviceWriteBps", readSizeBytes],
-  ["device_read_iops", "BlkioDeviceReadIOps", whole],
-  ["device_write_iops", "BlkioDeviceWriteIOps", whole],
+  ["device_read_iops", "BlkioDeviceReadIOps", readAnyInteger],
+  ["device_write_iops", "BlkioDeviceWriteIOps", readAnyInteger],
 ] as const;
 
 function readBlkio(report: Report, service: Mapping, options: Map<OptionName, unknown>): void {
@@ -215,7 +216,7 @@ function readBlkio(report: Report, service: Mapping, options: Map<OptionName, un
       reportInvalidValue(report, item, `must have a path and a ${field}`);
       return [];
     });
-  const weights = devicesOf("weight_device", "weight", whole);
+  const weights = devicesOf("weight_device", "weight", readAnyInteger);
   if (weights.length > 0) {
     options.set(
       "BlkioWeightDevice",

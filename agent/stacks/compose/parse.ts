@@ -80,23 +80,24 @@ const UNUSUAL_WHITESPACE_MAX = 3;
 /** Finds unusual whitespace in indentation and directly after a `-` or `key:`. */
 function findUnusualWhitespace(file: string, text: string): Report["unusualWhitespace"] {
   if (!UNUSUAL_WHITESPACE.test(text)) return [];
-  const found: Report["unusualWhitespace"] = [];
+  const findings: Report["unusualWhitespace"] = [];
   for (const [index, line] of text.split(/\r?\n/).entries()) {
     const indent = /^\s*/.exec(line)?.[0] ?? "";
-    const sign = /^\s*(?:-|[^\s#"':]+:)(?=[^\s\t ]|[^\S\t ])/.exec(line)?.[0] ?? "";
+    const prefix = /^\s*(?:-|[^\s#"':]+:)(?=[^\s\t ]|[^\S\t ])/.exec(line)?.[0] ?? "";
     const inIndent = indent.length === line.length ? -1 : indent.search(UNUSUAL_WHITESPACE);
-    const behind = sign !== "" && /^[^\S\t ]/.test(line.slice(sign.length)) ? sign.length : -1;
-    const column = inIndent >= 0 ? inIndent : behind;
+    const afterPrefix =
+      prefix !== "" && /^[^\S\t ]/.test(line.slice(prefix.length)) ? prefix.length : -1;
+    const column = inIndent >= 0 ? inIndent : afterPrefix;
     if (column < 0) continue;
     const code = line.charCodeAt(column);
     const name = { 9: "a tab", 0xa0: "a non-breaking space" }[code] ?? "a Unicode space";
     const number = code === 9 ? "" : ` (U+${code.toString(16).toUpperCase().padStart(4, "0")})`;
     const where = inIndent >= 0 ? "in the indentation" : "before the value";
     const at = { file, line: index + 1, column: column + 1 };
-    found.push({ at, text: `found ${name}${number} ${where}: use plain spaces` });
-    if (found.length >= UNUSUAL_WHITESPACE_MAX) break;
+    findings.push({ at, text: `found ${name}${number} ${where}: use plain spaces` });
+    if (findings.length >= UNUSUAL_WHITESPACE_MAX) break;
   }
-  return found;
+  return findings;
 }
 
 function parseText(text: string, lineCounter: LineCounter): Document | undefined {
@@ -117,16 +118,16 @@ function parseText(text: string, lineCounter: LineCounter): Document | undefined
 }
 
 /**
- * Resolves all YAML aliases in one pass. The pass follows file order, because an anchor can be redefined. The YAML
- * library's own lookup is too slow: it searches the whole file for each alias, and copies the path of every node that
- * it visits.
+ * Maps each YAML alias to the node that it refers to. The document is walked once, in file order, because an anchor can
+ * be redefined. The YAML library's own lookup is too slow: it searches the whole file for each alias, and copies the
+ * path of every node that it visits.
  */
 function aliasTargets(document: Document): Map<Alias, unknown> {
   const anchored = new Map<string, unknown>();
   const targets = new Map<Alias, unknown>();
-  const open: unknown[] = [document.contents];
-  while (open.length > 0) {
-    const node = open.pop();
+  const stack: unknown[] = [document.contents];
+  while (stack.length > 0) {
+    const node = stack.pop();
     if (isAlias(node)) {
       const target = anchored.get(node.source);
       if (target !== undefined) targets.set(node, target);
@@ -134,8 +135,9 @@ function aliasTargets(document: Document): Map<Alias, unknown> {
     }
     const isCollection = isMap(node) || isSeq(node);
     if ((isCollection || isScalar(node)) && node.anchor) anchored.set(node.anchor, node);
-    const below = isMap(node) ? node.items.flatMap(({ key, value }) => [key, value]) : [];
-    for (const child of isSeq(node) ? node.items.toReversed() : below.reverse()) open.push(child);
+    const children = isMap(node) ? node.items.flatMap(({ key, value }) => [key, value]) : [];
+    for (const child of isSeq(node) ? node.items.toReversed() : children.reverse())
+      stack.push(child);
   }
   return targets;
 }
@@ -144,39 +146,44 @@ function isUnknownTag({ message }: { message: string }): boolean {
   return !/!(?:override|reset)\b/.test(message);
 }
 
-function toNode(parsing: Parsing, given: unknown, path: string, depth: number): Node | undefined {
-  const place = parsing.placeOf(rangeOf(given));
+function toNode(
+  parsing: Parsing,
+  yamlNode: unknown,
+  path: string,
+  depth: number,
+): Node | undefined {
+  const position = parsing.placeOf(rangeOf(yamlNode));
   if (depth > DEPTH_MAX || ++parsing.nodeCount > NODES_MAX) {
     if (!parsing.isTooLarge) {
-      const why =
+      const problem =
         depth > DEPTH_MAX
           ? `nested more than ${DEPTH_MAX} levels deep`
           : `more than ${NODES_MAX} values`;
       reportProblem(
         parsing.report,
-        place,
-        `${path}: ${why} after expanding aliases: simplify the file`,
+        position,
+        `${path}: ${problem} after expanding aliases: simplify the file`,
       );
     }
     parsing.isTooLarge = true;
     return undefined;
   }
-  if (isAlias(given)) {
-    const target = parsing.targets.get(given);
+  if (isAlias(yamlNode)) {
+    const target = parsing.targets.get(yamlNode);
     if (target) return toNode(parsing, target, path, depth + 1);
     reportProblem(
       parsing.report,
-      place,
-      `${path}: anchor &${given.source} is not defined before this alias`,
+      position,
+      `${path}: anchor &${yamlNode.source} is not defined before this alias`,
     );
     return undefined;
   }
-  const common = { at: place, path, ...tagOf(given) };
-  if (isMap(given)) {
+  const common = { at: position, path, ...tagOf(yamlNode) };
+  if (isMap(yamlNode)) {
     const entries = new Map<string, Node>();
     const inherited = new Map<string, Node>();
     const lines = new Map<string, number>();
-    for (const pair of given.items) {
+    for (const pair of yamlNode.items) {
       const keyAt = parsing.placeOf(rangeOf(pair.key));
       const key = keyText(parsing, pair.key);
       if (key === undefined) {
@@ -191,14 +198,14 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
         reportProblem(parsing.report, keyAt, `${path}: a key contains a NUL character: remove it`);
       if (isPlain(pair.key) && /^\s/.test(key)) {
         const name = path === "" ? key.trim() : `${path}.${key.trim()}`;
-        const why =
+        const problem =
           "the key starts with a Unicode space, which YAML does not treat as indentation: use plain spaces";
-        reportProblem(parsing.report, keyAt, `${name}: ${why}`);
+        reportProblem(parsing.report, keyAt, `${name}: ${problem}`);
       }
       const firstLine = lines.get(key);
       if (firstLine !== undefined) {
-        const why = `${path === "" ? key : `${path}.${key}`}: duplicate key, first defined on line ${firstLine}: remove one`;
-        reportProblem(parsing.report, keyAt, why);
+        const problem = `${path === "" ? key : `${path}.${key}`}: duplicate key, first defined on line ${firstLine}: remove one`;
+        reportProblem(parsing.report, keyAt, problem);
         continue;
       }
       lines.set(key, keyAt.line);
@@ -215,33 +222,33 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
     for (const [name, node] of inherited) if (!entries.has(name)) entries.set(name, node);
     return { ...common, kind: "map", entries };
   }
-  if (isSeq(given)) {
+  if (isSeq(yamlNode)) {
     const items: Node[] = [];
-    for (const [index, item] of given.items.entries()) {
+    for (const [index, item] of yamlNode.items.entries()) {
       const child = toNode(parsing, item, `${path}[${index}]`, depth + 1);
       if (parsing.isTooLarge) return undefined;
       if (child) items.push(child);
     }
     return { ...common, kind: "list", items };
   }
-  const value = isScalar(given) ? given.value : null;
+  const value = isScalar(yamlNode) ? yamlNode.value : null;
   if (typeof value === "object" && value !== null) {
-    const tag = isScalar(given) ? given.tag : "";
-    reportProblem(parsing.report, place, `${path}: the tag ${tag} is not supported: remove it`);
+    const tag = isScalar(yamlNode) ? yamlNode.tag : "";
+    reportProblem(parsing.report, position, `${path}: the tag ${tag} is not supported: remove it`);
   }
-  const source = isScalar(given) && isPlain(given) ? (given.source ?? "") : undefined;
+  const source = isScalar(yamlNode) && isPlain(yamlNode) ? (yamlNode.source ?? "") : undefined;
   const scalar = scalarValue(value, source);
   if (typeof scalar.value === "string" && scalar.value.includes(NUL)) {
-    reportProblem(parsing.report, place, `${path}: ${NUL_PROBLEM}`);
+    reportProblem(parsing.report, position, `${path}: ${NUL_PROBLEM}`);
   }
   parsing.textLength += scalar.text.length;
   if (parsing.textLength > TEXT_LENGTH_MAX) {
     if (!parsing.isTooLarge) {
-      const why = `more than ${TEXT_LENGTH_MAX} characters of values`;
+      const problem = `more than ${TEXT_LENGTH_MAX} characters of values`;
       reportProblem(
         parsing.report,
-        place,
-        `${path}: ${why} after expanding aliases: simplify the file`,
+        position,
+        `${path}: ${problem} after expanding aliases: simplify the file`,
       );
     }
     parsing.isTooLarge = true;
@@ -253,18 +260,18 @@ function toNode(parsing: Parsing, given: unknown, path: string, depth: number): 
 /** Returns the entries that a merge key (`<<`) imports from a map or a list of maps. Earlier maps take precedence. */
 function mergedEntries(
   parsing: Parsing,
-  given: unknown,
+  yamlNode: unknown,
   path: string,
   depth: number,
 ): [string, Node][] {
-  const node = toNode(parsing, given, path, depth);
+  const node = toNode(parsing, yamlNode, path, depth);
   const maps = node?.kind === "list" ? node.items : node ? [node] : [];
-  const found: [string, Node][] = [];
+  const entries: [string, Node][] = [];
   for (const map of maps) {
-    if (map.kind === "map") found.push(...map.entries);
+    if (map.kind === "map") entries.push(...map.entries);
     else reportProblem(parsing.report, map.at, `${path}.${MERGE_KEY}: only maps can be merged`);
   }
-  return found;
+  return entries;
 }
 
 function scalarValue(value: unknown, source: string | undefined) {
@@ -290,15 +297,18 @@ function yaml11Number(source: string): number | undefined {
   return text !== source && /^[-+]?[1-9]\d*$/.test(text) ? Number(text) : undefined;
 }
 
-function tagOf(given: unknown): { tag?: "override" | "reset" } {
-  const tag = typeof given === "object" && given !== null && "tag" in given ? given.tag : undefined;
+function tagOf(yamlNode: unknown): { tag?: "override" | "reset" } {
+  const tag =
+    typeof yamlNode === "object" && yamlNode !== null && "tag" in yamlNode
+      ? yamlNode.tag
+      : undefined;
   if (tag === "!override") return { tag: "override" };
   return tag === "!reset" ? { tag: "reset" } : {};
 }
 
-function rangeOf(given: unknown): number | undefined {
-  if (typeof given !== "object" || given === null || !("range" in given)) return undefined;
-  const { range } = given;
+function rangeOf(yamlNode: unknown): number | undefined {
+  if (typeof yamlNode !== "object" || yamlNode === null || !("range" in yamlNode)) return undefined;
+  const { range } = yamlNode;
   return Array.isArray(range) && typeof range[0] === "number" ? range[0] : undefined;
 }
 
@@ -306,12 +316,12 @@ function rangeOf(given: unknown): number | undefined {
  * Returns a YAML key as a string. Returns `undefined` if the key is a map or a list, because converting such a key
  * could expand aliases without limit.
  */
-function keyText({ targets }: Parsing, given: unknown): string | undefined {
-  const key = isAlias(given) ? targets.get(given) : given;
+function keyText({ targets }: Parsing, yamlNode: unknown): string | undefined {
+  const key = isAlias(yamlNode) ? targets.get(yamlNode) : yamlNode;
   if (!isScalar(key)) return undefined;
   return isPlain(key) ? (key.source ?? String(key.value)) : String(key.value);
 }
 
-function isPlain(given: unknown): boolean {
-  return isScalar(given) && given.type === "PLAIN";
+function isPlain(yamlNode: unknown): boolean {
+  return isScalar(yamlNode) && yamlNode.type === "PLAIN";
 }

@@ -27,20 +27,20 @@ export function expandPort(report: Report, node: Node): Node[] {
     reportInvalidValue(report, node, GRAMMAR);
     return [];
   }
-  const found = SHORT.exec(node.text)?.groups;
-  const target = parseRange(found?.["target"]);
-  const published = parseRange(found?.["published"]);
-  const isPublished = found?.["published"] !== undefined;
-  const fits = !isPublished || target?.count === 1 || target?.count === published?.count;
-  if (!target || target.first === 0 || (isPublished && !published) || !fits) {
+  const groups = SHORT.exec(node.text)?.groups;
+  const target = parseRange(groups?.["target"]);
+  const published = parseRange(groups?.["published"]);
+  const isPublished = groups?.["published"] !== undefined;
+  const doRangesMatch = !isPublished || target?.count === 1 || target?.count === published?.count;
+  if (!target || target.first === 0 || (isPublished && !published) || !doRangesMatch) {
     reportInvalidValue(report, node, GRAMMAR);
     return [];
   }
-  if (found?.["ip"] !== undefined && !/^0\.0\.0\.0$|^\[::\]$/.test(found["ip"])) {
+  if (groups?.["ip"] !== undefined && !/^0\.0\.0\.0$|^\[::\]$/.test(groups["ip"])) {
     warn(
       report,
       node,
-      `the address ${found["ip"]} is ignored: the port is published on all addresses`,
+      `the address ${groups["ip"]} is ignored: the port is published on all addresses`,
     );
   }
   return range(Math.max(target.count, published?.count ?? 1)).map((i) =>
@@ -48,19 +48,19 @@ export function expandPort(report: Report, node: Node): Node[] {
       mode: "ingress",
       target: String(target.first + (target.count === 1 ? 0 : i)),
       published: published && published.first > 0 ? String(published.first + i) : undefined,
-      protocol: (found?.["protocol"] ?? "tcp").toLowerCase(),
+      protocol: (groups?.["protocol"] ?? "tcp").toLowerCase(),
     }),
   );
 }
 
 function expandLong(report: Report, node: Mapping): Node[] {
-  const given = node.entries.get("published");
-  if (given?.kind !== "scalar" || !given.text.includes("-")) return [node];
-  const published = parseRange(given.text);
+  const publishedNode = node.entries.get("published");
+  if (publishedNode?.kind !== "scalar" || !publishedNode.text.includes("-")) return [node];
+  const published = parseRange(publishedNode.text);
   if (!published) {
     reportInvalidValue(
       report,
-      given,
+      publishedNode,
       "must be a port, or a range (such as 8000-8010) of at most 1000 ports",
     );
     return [];
@@ -68,7 +68,7 @@ function expandLong(report: Report, node: Mapping): Node[] {
   return range(published.count).map((i) =>
     mapNode(node, [
       ...node.entries,
-      ["published", textNode(given, String(published.first + i))] as const,
+      ["published", textNode(publishedNode, String(published.first + i))] as const,
     ]),
   );
 }

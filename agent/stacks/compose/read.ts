@@ -26,10 +26,10 @@ export function readList(report: Report, node: Node | undefined): List | undefin
   return undefined;
 }
 
-function readScalar(report: Report, node: Node | undefined, words: string): Scalar | undefined {
+function readScalar(report: Report, node: Node | undefined, expected: string): Scalar | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "scalar") return node;
-  reportInvalidValue(report, node, `must be ${words}`);
+  reportInvalidValue(report, node, `must be ${expected}`);
   return undefined;
 }
 
@@ -38,18 +38,18 @@ export function readText(report: Report, node: Node | undefined): string | undef
   return readScalar(report, node, "a string")?.text;
 }
 
-/** Reads one of the allowed `words`, ignoring case. */
+/** Reads a value that must be one of `allowed`, ignoring case. */
 export function readEnum<W extends string>(
   report: Report,
   node: Node | undefined,
-  words: readonly W[],
+  allowed: readonly W[],
 ): W | undefined {
   const text = readText(report, node);
-  const found = words.find((word) => word === text?.toLowerCase());
-  if (node && text !== undefined && found === undefined) {
-    reportInvalidValue(report, node, `must be ${words.join(" or ")}`);
+  const match = allowed.find((word) => word === text?.toLowerCase());
+  if (node && text !== undefined && match === undefined) {
+    reportInvalidValue(report, node, `must be ${allowed.join(" or ")}`);
   }
-  return found;
+  return match;
 }
 
 export function readBoolean(report: Report, node: Node | undefined): boolean | undefined {
@@ -102,17 +102,17 @@ function numberOf({ value, text }: Scalar): number | undefined {
   return typeof value === "string" && /^-?\d+(?:\.\d+)?$/.test(text) ? Number(text) : undefined;
 }
 
-/** Reads a value with `parse`. `words` describes the expected format for the error message. */
+/** Reads a value with `parse`. `expected` describes the valid format for the error message. */
 function readUnit(
   report: Report,
   node: Node | undefined,
-  words: string,
+  expected: string,
   parse: (text: string) => number | undefined,
 ): number | undefined {
-  const scalar = readScalar(report, node, words);
+  const scalar = readScalar(report, node, expected);
   if (!scalar) return undefined;
   const value = parse(typeof scalar.value === "number" ? goNumber(scalar.value) : scalar.text);
-  if (value === undefined) reportInvalidValue(report, scalar, `must be ${words}`);
+  if (value === undefined) reportInvalidValue(report, scalar, `must be ${expected}`);
   return value;
 }
 
@@ -154,10 +154,10 @@ export function readCommand(report: Report, node: Node | undefined): string[] | 
   if (node.kind === "list") return readTexts(report, node);
   const text = readText(report, node);
   if (text === undefined) return undefined;
-  const words = splitWords(text);
-  if (!words)
+  const args = splitWords(text);
+  if (!args)
     reportInvalidValue(report, node, "unclosed quote: close it, or write the command as a list");
-  return words;
+  return args;
 }
 
 /** Reads a map of strings, sorted by key. A null value becomes "". */
@@ -165,9 +165,9 @@ export function readTextMap(
   report: Report,
   node: Node | undefined,
 ): Record<string, string> | undefined {
-  const found = readNullableMap(report, node);
-  if (!found) return undefined;
-  return sortKeys(Object.fromEntries([...found].map(([key, value]) => [key, value ?? ""])));
+  const values = readNullableMap(report, node);
+  if (!values) return undefined;
+  return sortKeys(Object.fromEntries([...values].map(([key, value]) => [key, value ?? ""])));
 }
 
 /** Reads a map of strings, keeping null values. Numbers are formatted as the Docker CLI formats them. */
@@ -177,13 +177,13 @@ export function readNullableMap(
 ): Map<string, string | null> | undefined {
   const map = readMap(report, node);
   if (!map) return undefined;
-  const found = new Map<string, string | null>();
+  const values = new Map<string, string | null>();
   for (const [key, value] of map.entries) {
     const scalar = readScalar(report, value, "a string");
-    if (scalar) found.set(key, valueText(report, scalar));
-    else if (isNull(value)) found.set(key, null);
+    if (scalar) values.set(key, valueText(report, scalar));
+    else if (isNull(value)) values.set(key, null);
   }
-  return found;
+  return values;
 }
 
 const isInteger64 = (value: bigint) => value >= -(2n ** 63n) && value < 2n ** 64n;
@@ -191,10 +191,10 @@ const isInteger64 = (value: bigint) => value >= -(2n ** 63n) && value < 2n ** 64
 function valueText(report: Report, scalar: Scalar): string {
   if (typeof scalar.value !== "number" || !Number.isFinite(scalar.value)) return scalar.text;
   // Docker keeps signed and unsigned 64-bit integers exact, but a JavaScript number would round them.
-  const isWhole = /^-?[1-9]\d{15,19}$/.test(scalar.text) && isInteger64(BigInt(scalar.text));
+  const isExactInteger = /^-?[1-9]\d{15,19}$/.test(scalar.text) && isInteger64(BigInt(scalar.text));
   const isFloat =
     /^[-+]?[\d_]*(?:\.[\d_]*)?(?:e[-+]?\d+)?$/i.test(scalar.text) && /[.e]/i.test(scalar.text);
-  const text = isWhole ? scalar.text : goNumber(scalar.value, isFloat);
+  const text = isExactInteger ? scalar.text : goNumber(scalar.value, isFloat);
   if (text !== scalar.text) {
     warn(
       report,

@@ -31,23 +31,22 @@ export function newReport(files: readonly { name: string }[] = []): Report {
   };
 }
 
-/** Reports an invalid value. `why` explains the problem and the remedy. */
-export function reportInvalidValue(report: Report, node: Node, why: string): void {
-  const shown = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
-  report.problems.push({ at: node.at, text: `${node.path}${shown}: ${why}` });
+/** Reports an invalid value. `message` explains the problem and the remedy. */
+export function reportInvalidValue(report: Report, node: Node, message: string): void {
+  const valueText = node.kind === "scalar" && node.value !== null ? ` is ${quote(node.text)}` : "";
+  report.problems.push({ at: node.at, text: `${node.path}${valueText}: ${message}` });
 }
 
-/** Reports an invalid key. */
-export function reportInvalidKey(report: Report, node: Node, why: string): void {
-  report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${why}` });
+export function reportInvalidKey(report: Report, node: Node, message: string): void {
+  report.problems.push({ at: node.keyAt ?? node.at, text: `${node.path}: ${message}` });
 }
 
 export function reportProblem(report: Report, at: SourcePosition | undefined, text: string): void {
   report.problems.push({ at, text });
 }
 
-export function warn(report: Report, node: Node, why: string): void {
-  report.warnings.add(`${placeText(node.keyAt ?? node.at)}${node.path}: ${why}`);
+export function warn(report: Report, node: Node, message: string): void {
+  report.warnings.add(`${positionPrefix(node.keyAt ?? node.at)}${node.path}: ${message}`);
 }
 
 /**
@@ -57,12 +56,12 @@ export function warn(report: Report, node: Node, why: string): void {
 export function throwProblems({ files, problems, unusualWhitespace }: Report): void {
   if (problems.length === 0) return;
   const sorted = [...unusualWhitespace, ...problems].toSorted((a, b) =>
-    comparePlaces(files, a.at, b.at),
+    comparePositions(files, a.at, b.at),
   );
   const texts = new Map<string, string>();
   for (const { at, text } of sorted) {
-    const subject = placeText(at) + text.slice(0, text.indexOf(": "));
-    if (!texts.has(subject)) texts.set(subject, placeText(at) + text);
+    const subject = positionPrefix(at) + text.slice(0, text.indexOf(": "));
+    if (!texts.has(subject)) texts.set(subject, positionPrefix(at) + text);
   }
   const lines = [...texts.values()].slice(0, PROBLEMS_SHOWN_MAX);
   const more = texts.size - lines.length;
@@ -71,7 +70,7 @@ export function throwProblems({ files, problems, unusualWhitespace }: Report): v
   throw new ClusterError("invalid-argument", lines.join("\n"));
 }
 
-function comparePlaces(
+function comparePositions(
   files: string[],
   a: SourcePosition | undefined,
   b: SourcePosition | undefined,
@@ -82,10 +81,10 @@ function comparePlaces(
 }
 
 function quote(text: string): string {
-  const shown = text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text;
-  return JSON.stringify(shown);
+  const valueText = text.length > VALUE_LENGTH_MAX ? `${text.slice(0, VALUE_LENGTH_MAX)}…` : text;
+  return JSON.stringify(valueText);
 }
 
-function placeText(at: SourcePosition | undefined): string {
+function positionPrefix(at: SourcePosition | undefined): string {
   return at ? `${at.file}:${at.line}:${at.column}: ` : "";
 }

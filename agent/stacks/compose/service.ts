@@ -108,7 +108,7 @@ export function readService(
 
 /** Returns `{ [name]: value }`, or an empty object if the value is undefined. */
 function field<K extends string, V>(name: K, value: V | undefined): { [k in K]?: V } {
-  // TypeScript widens a computed key to string.
+  // The cast is needed because TypeScript widens the type of a computed key to string.
   return value === undefined ? {} : ({ [name]: value } as { [k in K]: V });
 }
 
@@ -120,10 +120,10 @@ function nonEmpty<T>(list: readonly T[] | undefined): readonly T[] | undefined {
 function readImage(report: Report, service: Mapping): string {
   const image = readText(report, child(service, "image"));
   if (image) return image;
-  const why = service.entries.has("build")
+  const message = service.entries.has("build")
     ? "`build` is not supported without `image`: build the image, push it to a registry that the nodes can reach, and set `image`"
     : "`image` is required";
-  reportInvalidValue(report, service, why);
+  reportInvalidValue(report, service, message);
   return "";
 }
 
@@ -168,9 +168,9 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
       readInteger(report, at("oom_score_adj"), { min: -OOM_SCORE_MAX, max: OOM_SCORE_MAX }) ||
       undefined,
   };
-  const given = Object.entries(spec).filter(([, value]) => value !== undefined);
+  const defined = Object.entries(spec).filter(([, value]) => value !== undefined);
   // The cast is safe because only undefined fields were removed.
-  return Object.fromEntries(given) as ContainerSpec;
+  return Object.fromEntries(defined) as ContainerSpec;
 }
 
 function readInvocation(report: Report, service: Mapping) {
@@ -197,20 +197,22 @@ function readHealthcheck(
   if (!check) return undefined;
   checkKeys(report, "service.healthcheck", check);
   const test = child(check, "test");
-  const words = test?.kind === "list" ? readTexts(report, test) : shellTest(readText(report, test));
+  const testCommand =
+    test?.kind === "list" ? readTexts(report, test) : shellTest(readText(report, test));
   if (isSet(report, check, "disable")) {
-    if (words?.length)
+    if (testCommand?.length)
       reportInvalidValue(report, check, "test and disable cannot be combined: remove one of them");
     return { Test: ["NONE"] };
   }
-  const isKnown = !words?.length || ["NONE", "CMD", "CMD-SHELL"].includes(words[0] ?? "");
+  const isKnown =
+    !testCommand?.length || ["NONE", "CMD", "CMD-SHELL"].includes(testCommand[0] ?? "");
   if (test && !isKnown) reportInvalidValue(report, test, "must start with NONE, CMD or CMD-SHELL");
   const duration = (key: string) => readDurationNs(report, child(check, key));
   const [interval, timeout] = [duration("interval"), duration("timeout")];
   const [period, startInterval] = [duration("start_period"), duration("start_interval")];
   const retries = readInteger(report, child(check, "retries"), { min: 0 });
   return {
-    ...(words?.length ? { Test: words } : {}),
+    ...(testCommand?.length ? { Test: testCommand } : {}),
     ...(interval ? { Interval: interval } : {}),
     ...(timeout ? { Timeout: timeout } : {}),
     ...(retries ? { Retries: retries } : {}),
@@ -272,8 +274,8 @@ function readCapabilities(report: Report, service: Mapping): { add: string[]; dr
   return { add, drop: read("cap_drop").filter((name) => !add.includes(name)) };
 }
 
-function capabilityName(given: string): string {
-  const name = given.trim().toUpperCase();
+function capabilityName(rawName: string): string {
+  const name = rawName.trim().toUpperCase();
   return name === ALL_CAPABILITIES || name.startsWith("CAP_") ? name : `CAP_${name}`;
 }
 
@@ -283,12 +285,12 @@ function readUlimits(
 ): NonNullable<ContainerSpec["Ulimits"]> {
   const limits: NonNullable<ContainerSpec["Ulimits"]> = [];
   for (const [Name, value] of readMap(report, node)?.entries ?? []) {
-    const isOne = value.kind === "scalar" && !isNull(value);
+    const isSingleValue = value.kind === "scalar" && !isNull(value);
     const read = (key: string) =>
-      readInteger(report, isOne ? value : child(value, key), { min: LIMIT_MIN });
+      readInteger(report, isSingleValue ? value : child(value, key), { min: LIMIT_MIN });
     const [Soft, Hard] = [read("soft"), read("hard")];
     if (Soft !== undefined && Hard !== undefined) limits.push({ Name, Hard, Soft });
-    else if (!isOne)
+    else if (!isSingleValue)
       reportInvalidValue(report, value, "must be a number, or a map with soft and hard");
   }
   return limits.sort((a, b) => compareTexts(a.Name, b.Name));

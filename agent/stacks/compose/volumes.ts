@@ -20,7 +20,7 @@ import { type Report, reportInvalidValue } from "./report.ts";
 type Mount = Record<string, unknown>;
 
 const TYPES = ["volume", "bind", "tmpfs", "image", "npipe", "cluster"] as const;
-const NO_SUCH_MOUNTS = {
+const UNSUPPORTED_MOUNTS = {
   cluster: "cluster volumes (CSI) are not supported: use a volume driver",
   npipe: "named pipes exist only on Windows: use a bind mount",
 } as const;
@@ -31,20 +31,20 @@ const MODE_MAX = 0o7777;
 /** Expands `[source:]target[:options]` to the long syntax. Source: docker/cli compose/loader/volume.go. */
 export function expandVolume(report: Report, node: Node): Node[] {
   if (node.kind !== "scalar") return [node];
-  const [first = "", second, options = "", ...more] = node.text.split(":");
+  const [first = "", second, options = "", ...extra] = node.text.split(":");
   const target = second ?? first;
   const source = second === undefined ? undefined : first;
-  if (source === "" || !target.startsWith("/") || more.length > 0) {
+  if (source === "" || !target.startsWith("/") || extra.length > 0) {
     reportInvalidValue(report, node, "must be [source:]/target[:options]");
     return [];
   }
   const isBind = source !== undefined && /^[./~]/.test(source);
   const long = textsNode(node, { type: isBind ? "bind" : "volume", source, target });
   for (const option of options.split(",").filter(Boolean)) {
-    const parts = optionFields(option, isBind);
-    if (!parts)
+    const fields = optionFields(option, isBind);
+    if (!fields)
       reportInvalidValue(report, node, `unknown option ${option}: use ro, rw, nocopy, z or Z`);
-    for (const [key, value] of parts ?? []) {
+    for (const [key, value] of fields ?? []) {
       if (typeof value === "string") long.entries.set(key, textNode(node, value));
       else long.entries.set(key, withFields(long.entries.get(key) ?? mapNode(node, []), value));
     }
@@ -62,7 +62,7 @@ function optionFields(option: string, isBind: boolean): Field[] | undefined {
   if (CONSISTENCIES.includes(option)) return [];
   if (option === "nocopy") return isBind ? [] : [["volume", { nocopy: "true" }]];
   if (/^z$/i.test(option)) return isBind ? [["bind", { selinux: option }]] : [];
-  const isPropagation = PROPAGATIONS.some((known) => known === option);
+  const isPropagation = PROPAGATIONS.some((name) => name === option);
   return isPropagation && isBind ? [["bind", { propagation: option }]] : undefined;
 }
 
@@ -83,9 +83,9 @@ export function readVolumes(
     const volume = readMap(report, item);
     if (!volume) continue;
     checkKeys(report, "service.volumes[]", volume);
-    const found = readMount(context, volume);
-    if (typeof found === "string") binds.push(found);
-    else if (found) mounts.push(found);
+    const mount = readMount(context, volume);
+    if (typeof mount === "string") binds.push(mount);
+    else if (mount) mounts.push(mount);
   }
   return { mounts, binds };
 }
@@ -96,18 +96,18 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
   const source = readText(report, child(volume, "source")) ?? "";
   const target = readText(report, child(volume, "target")) ?? "";
   if (type === undefined || target === "") {
-    const lacking = target === "" ? "target" : "type";
-    if (!volume.entries.has(lacking))
-      reportInvalidValue(report, volume, `\`${lacking}\` is required`);
+    const missingKey = target === "" ? "target" : "type";
+    if (!volume.entries.has(missingKey))
+      reportInvalidValue(report, volume, `\`${missingKey}\` is required`);
     return undefined;
   }
   const options = ["bind", "volume", "tmpfs", "image"].filter((key) => !isNull(child(volume, key)));
-  const foreign = options.find((key) => key !== type);
-  if (foreign !== undefined) {
+  const mismatchedKey = options.find((key) => key !== type);
+  if (mismatchedKey !== undefined) {
     reportInvalidValue(
       report,
       volume,
-      `${foreign} options do not apply to a mount of type ${type}: remove them`,
+      `${mismatchedKey} options do not apply to a mount of type ${type}: remove them`,
     );
     return undefined;
   }
@@ -121,7 +121,7 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
     ...(consistency ? { Consistency: consistency } : {}),
   };
   if (type === "bind") return readBind(context, volume, { mount, source, target, isReadOnly });
-  if (type === "volume") return readNamed(context, volume, mount, source);
+  if (type === "volume") return readVolumeMount(context, volume, mount, source);
   if (type === "tmpfs") {
     if (source !== "")
       reportInvalidValue(report, volume, "a tmpfs mount cannot have a source: remove it");
@@ -133,32 +133,32 @@ function readMount(context: Context, volume: Mapping): Mount | string | undefine
     const subpath = readText(report, child(image, "subpath"));
     return { ...mount, ...(subpath ? { ImageOptions: { Subpath: subpath } } : {}) };
   }
-  reportInvalidValue(report, volume, NO_SUCH_MOUNTS[type]);
+  reportInvalidValue(report, volume, UNSUPPORTED_MOUNTS[type]);
   return undefined;
 }
 
 function readBind(
   context: Context,
   volume: Mapping,
-  given: { mount: Mount; source: string; target: string; isReadOnly: boolean },
+  parsed: { mount: Mount; source: string; target: string; isReadOnly: boolean },
 ): Mount | string | undefined {
   const { report } = context;
-  if (given.source === "") {
+  if (parsed.source === "") {
     reportInvalidValue(report, volume, "a bind mount requires a source: add the path on the node");
     return undefined;
   }
-  const source = absolute(context, volume, given.source);
+  const source = absolutePath(context, volume, parsed.source);
   const bind = readMap(report, child(volume, "bind"));
   if (bind) checkKeys(report, "service.volumes[].bind", bind);
   const propagation = readEnum(report, child(bind, "propagation"), PROPAGATIONS);
   const selinux = readEnum(report, child(bind, "selinux"), ["z"]);
   const label = selinux && readText(report, child(bind, "selinux"));
   if (readBoolean(report, child(bind, "create_host_path")) || label !== undefined) {
-    const options = [given.isReadOnly ? "ro" : "", label ?? "", propagation ?? ""].filter(Boolean);
-    return [source, given.target, ...(options.length > 0 ? [options.join(",")] : [])].join(":");
+    const options = [parsed.isReadOnly ? "ro" : "", label ?? "", propagation ?? ""].filter(Boolean);
+    return [source, parsed.target, ...(options.length > 0 ? [options.join(",")] : [])].join(":");
   }
   return {
-    ...given.mount,
+    ...parsed.mount,
     Source: source,
     ...(bind ? { BindOptions: propagation ? { Propagation: propagation } : {} } : {}),
   };
@@ -168,7 +168,7 @@ function readBind(
  * Makes a bind mount's source path absolute. `~` expands to `HOME`. A relative path is resolved against `PWD`, which is
  * the directory of the first Compose file.
  */
-function absolute({ report, env }: Context, volume: Mapping, source: string): string {
+function absolutePath({ report, env }: Context, volume: Mapping, source: string): string {
   if (/^~(?:\/|$)/.test(source) && env["HOME"]) return posix.join(env["HOME"], source.slice(1));
   if (source.startsWith("/")) return source;
   const dir = env["PWD"];
@@ -183,19 +183,19 @@ function absolute({ report, env }: Context, volume: Mapping, source: string): st
   return posix.resolve(dir, source);
 }
 
-function readNamed(context: Context, volume: Mapping, mount: Mount, source: string): Mount {
+function readVolumeMount(context: Context, volume: Mapping, mount: Mount, source: string): Mount {
   const { report, stack } = context;
   const options = readMap(report, child(volume, "volume"));
   if (options) checkKeys(report, "service.volumes[].volume", options);
   const noCopy = readBoolean(report, child(options, "nocopy"));
   const subpath = readText(report, child(options, "subpath"));
-  const ownLabels = readTextMap(report, child(options, "labels"));
-  const own = {
+  const mountLabels = readTextMap(report, child(options, "labels"));
+  const mountOptions = {
     ...(noCopy ? { NoCopy: true } : {}),
     ...(subpath ? { Subpath: subpath } : {}),
-    ...(ownLabels ? { Labels: ownLabels } : {}),
+    ...(mountLabels ? { Labels: mountLabels } : {}),
   };
-  if (source === "") return options ? { ...mount, VolumeOptions: own } : mount;
+  if (source === "") return options ? { ...mount, VolumeOptions: mountOptions } : mount;
   const declared = context.declared("volumes", source);
   if (!declared) {
     reportInvalidValue(
@@ -206,7 +206,7 @@ function readNamed(context: Context, volume: Mapping, mount: Mount, source: stri
     return mount;
   }
   const { name, isExternal, map } = declared;
-  if (isExternal) return { ...mount, Source: name, VolumeOptions: own };
+  if (isExternal) return { ...mount, Source: name, VolumeOptions: mountOptions };
   const driver = readText(report, child(map, "driver")) ?? "";
   const driverOptions = readTextMap(report, child(map, "driver_opts"));
   const labels = readTextMap(report, child(map, "labels"));
@@ -214,8 +214,8 @@ function readNamed(context: Context, volume: Mapping, mount: Mount, source: stri
     ...mount,
     Source: name,
     VolumeOptions: {
-      ...own,
-      Labels: stackLabels(stack, { ...labels, ...ownLabels }),
+      ...mountOptions,
+      Labels: stackLabels(stack, { ...labels, ...mountLabels }),
       ...(driver !== "" || driverOptions
         ? {
             DriverConfig: {
