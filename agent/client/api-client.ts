@@ -46,7 +46,8 @@ export type ApiClient = ClusterApi & {
   /**
    * Sends a request and returns the response if it is successful. Unlike `call`, this method has no timeout, because
    * deployments and backups can take a long time.
-   * @throws {ClusterError} `unavailable` if the cluster cannot be reached; `docker` for an HTTP error status.
+   * @throws {ClusterError} with code `unavailable` if the cluster cannot be reached, or `docker` if the response has an
+   * HTTP error status.
    */
   request(path: string, options?: CallOptions): Promise<Response>;
   /** Opens one keep-alive connection that no other request shares. */
@@ -57,10 +58,13 @@ export type ApiClient = ClusterApi & {
  * Creates an API client for an endpoint.
  * @throws {ClusterError} with code `unavailable` if this machine cannot connect to the endpoint.
  */
-export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIMEOUT_MS): ApiClient {
+export function createClusterApi(
+  endpoint: Target,
+  responseTimeoutMs = RESPONSE_TIMEOUT_MS,
+): ApiClient {
   const target: Exclude<Target, SshTarget> =
-    wished.type === "ssh" ? { type: "unix", path: openSshSocket(wished) } : wished;
-  const name = targetName(wished);
+    endpoint.type === "ssh" ? { type: "unix", path: openSshSocket(endpoint) } : endpoint;
+  const name = targetName(endpoint);
   const origin = target.type === "unix" ? "http://shoal" : name.replace("tcp:", "https:");
   const transport = target.type === "unix" ? { unix: target.path } : { tls: target.tls };
 
@@ -80,11 +84,11 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
         ...(signal ? { signal } : {}),
       });
     } catch (cause) {
-      const why =
-        wished.type === "unix" && signal?.aborted !== true
+      const reason =
+        endpoint.type === "unix" && signal?.aborted !== true
           ? 'is "shoal agent" running on this host, and do you have permission to use its socket?'
           : reasonOf(signal?.aborted === true ? signal.reason : cause);
-      throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${why}`, {
+      throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${reason}`, {
         cause,
       });
     }
@@ -92,8 +96,8 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
   const call: ClusterApi["call"] = async (path, options = {}) => {
     const abort = new AbortController();
     const timer = setTimeout(
-      () => abort.abort(new Error(`no response within ${answerTimeoutMs / 1_000} s`)),
-      answerTimeoutMs,
+      () => abort.abort(new Error(`no response within ${responseTimeoutMs / 1_000} s`)),
+      responseTimeoutMs,
     );
     options.signal?.addEventListener("abort", () => abort.abort());
     try {
@@ -102,7 +106,7 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
       clearTimeout(timer);
     }
   };
-  const checked = async (path: string, response: Response) => {
+  const requireOk = async (path: string, response: Response) => {
     if (response.ok) return response;
     const { status } = response;
     let message = messageOf(await textOf(response)) || `status ${status}`;
@@ -112,7 +116,7 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
     throw new ClusterError("docker", message, { details: { status } });
   };
   const json: ClusterApi["json"] = async (path, options) => {
-    const text = await textOf(await checked(path, await call(path, options)));
+    const text = await textOf(await requireOk(path, await call(path, options)));
     return text === "" ? undefined : JSON.parse(text);
   };
   const dial = () =>
@@ -135,9 +139,9 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
     name,
     call,
     json,
-    request: async (path, options = {}) => checked(path, await send(path, options)),
+    request: async (path, options = {}) => requireOk(path, await send(path, options)),
     openConnection,
-    hijack: (path, body) => hijack(dial(), { path, body, timeoutMs: answerTimeoutMs }),
+    hijack: (path, body) => hijack(dial(), { path, body, timeoutMs: responseTimeoutMs }),
   };
 }
 
@@ -145,14 +149,14 @@ export function createClusterApi(wished: Target, answerTimeoutMs = RESPONSE_TIME
  * Reads the whole response body.
  * @throws {ClusterError} with code `unavailable` if the connection breaks first.
  */
-export async function textOf(answer: Response): Promise<string> {
+export async function textOf(response: Response): Promise<string> {
   try {
-    return await answer.text();
+    return await response.text();
   } catch (cause) {
-    const why = reasonOf(cause);
+    const reason = reasonOf(cause);
     throw new ClusterError(
       "unavailable",
-      `The connection to the cluster was interrupted before the response was complete: ${why}`,
+      `The connection to the cluster was interrupted before the response was complete: ${reason}`,
       {
         cause,
       },
@@ -186,17 +190,17 @@ function hijack(
   }
   socket.write([...lines, "", text].join("\r\n"));
   return new Promise((resolve, reject) => {
-    const heads = createHeadReader();
-    const fail = (why: string) => {
+    const headReader = createHeadReader();
+    const fail = (reason: string) => {
       clearTimeout(timer);
       socket.destroy();
-      reject(new ClusterError("docker", why));
+      reject(new ClusterError("docker", reason));
     };
     const timer = setTimeout(() => fail(`no response within ${timeoutMs} ms`), timeoutMs);
     const onEnd = () => fail("the connection closed before the response arrived");
     const onError = (error: Error) => fail(error.message);
     const onData = (bytes: Buffer) => {
-      const { head, end } = heads.push(bytes, 0);
+      const { head, end } = headReader.push(bytes, 0);
       if (!head) return;
       socket.off("data", onData).off("end", onEnd).off("error", onError);
       const status = parseResponseHead(head, "POST")?.status ?? 0;

@@ -49,7 +49,7 @@ export function readOptionalFile(path: string): string | undefined {
 /**
  * Parses and validates JSON. Like the Docker CLI, treats an empty string as an empty object. Errors name `source` and
  * never quote the JSON, which may contain passwords.
- * @throws {ClusterError} `invalid-argument` if the JSON is malformed or does not match the schema.
+ * @throws {ClusterError} with code `invalid-argument` if the JSON is malformed or does not match the schema.
  */
 export function parseDockerJson<T>(source: string, text: string, schema: z.ZodType<T>): T {
   let parsed: unknown;

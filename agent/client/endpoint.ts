@@ -68,7 +68,8 @@ type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
  */
 export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SOCKETS): Endpoint {
   for (const name of ["socket", "host", "context"] as const) {
-    // An empty value usually comes from an unset shell variable.
+    // Reject an empty value instead of using the default cluster, because it usually comes from an unset shell
+    // variable.
     if (flags[name]?.trim() === "")
       throw invalid(`--${name}`, "its value is empty; give a value, or omit the option");
   }
@@ -80,8 +81,9 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
   if (target.type === "unix") {
     const isSame = (path: string) => realPath(path) === realPath(target.path);
     if (isSame(local.shoal)) return localShoal;
-    // The engine's socket was selected, so switch to this host's shoal socket if it exists. It is missing inside a
-    // container that mounts only docker.sock. There, docker.sock itself serves the cluster API.
+    // The selected socket is the local Docker Engine's, so use this host's shoal socket instead. The exception is a
+    // container that mounts only docker.sock: shoal's socket does not exist there, and docker.sock itself serves the
+    // cluster API.
     if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
   }
   return { target, selectedBy: selection.selectedBy };

@@ -61,12 +61,15 @@ type SshConnection = {
   client: net.Socket;
   ssh: ChildProcess;
   /**
-   * The connection is `idle` between a complete response and the next request. It is `raw` after an upgrade to a
-   * two-way byte stream.
+   * The state of the HTTP exchange on this connection:
+   * - `requested`: a request was sent, and no response bytes have arrived yet.
+   * - `responding`: the response is arriving.
+   * - `idle`: the response is complete, and the next request has not started.
+   * - `raw`: the connection was upgraded to a two-way byte stream.
    */
-  state: "asked" | "answering" | "idle" | "raw";
+  state: "requested" | "responding" | "idle" | "raw";
 };
-const NEXT_STATE = { open: "answering", done: "idle", raw: "raw", "endless-head": "raw" } as const;
+const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head": "raw" } as const;
 
 /**
  * Opens a local socket that tunnels to the target over SSH, and returns its path. The socket and its ssh processes do
@@ -84,13 +87,13 @@ export function openSshSocket(target: SshTarget): string {
   }
   const dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
   const path = join(dir, "docker.sock");
-  const lines = new Set<SshConnection>();
+  const connections = new Set<SshConnection>();
   const serve = (client: net.Socket) => {
     client.on("error", () => client.destroy());
     client.unref();
     destroyWhenGone(client);
-    if (lines.size >= CONNECTIONS_MAX) {
-      const idle = [...lines].find(({ state }) => state === "idle");
+    if (connections.size >= CONNECTIONS_MAX) {
+      const idle = [...connections].find(({ state }) => state === "idle");
       if (!idle) {
         refuse(
           client,
@@ -98,21 +101,21 @@ export function openSshSocket(target: SshTarget): string {
         );
         return;
       }
-      lines.delete(idle);
+      connections.delete(idle);
       idle.client.destroy();
     }
-    const line = openSshConnection(client, spawn(program, argumentsOf(target)), (why) =>
-      refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${why}`),
+    const connection = openSshConnection(client, spawn(program, argumentsOf(target)), (reason) =>
+      refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${reason}`),
     );
-    lines.add(line);
+    connections.add(connection);
     client.on("close", () => {
-      lines.delete(line);
-      line.ssh.kill();
+      connections.delete(connection);
+      connection.ssh.kill();
     });
   };
   net.createServer({ allowHalfOpen: true }, serve).listen(path).unref();
   const end = () => {
-    for (const { ssh } of lines) ssh.kill();
+    for (const { ssh } of connections) ssh.kill();
     rmSync(dir, { recursive: true, force: true });
   };
   process.once("exit", end);
@@ -129,38 +132,38 @@ export function openSshSocket(target: SshTarget): string {
 function openSshConnection(
   client: net.Socket,
   ssh: ChildProcessWithoutNullStreams,
-  refuse: (why: string) => void,
+  refuse: (reason: string) => void,
 ): SshConnection {
-  const line: SshConnection = { client, ssh, state: "asked" };
-  let answer = createResponseReader("GET", true);
-  let said = "";
+  const connection: SshConnection = { client, ssh, state: "requested" };
+  let reader = createResponseReader("GET", true);
+  let stderr = "";
   client.on("data", () => {
-    if (line.state !== "idle") return;
-    line.state = "asked";
-    answer = createResponseReader("GET", true);
+    if (connection.state !== "idle") return;
+    connection.state = "requested";
+    reader = createResponseReader("GET", true);
   });
   ssh.stdout.on("data", (bytes: Uint8Array) => {
-    if (line.state !== "raw") line.state = NEXT_STATE[answer.read(bytes)];
+    if (connection.state !== "raw") connection.state = NEXT_STATE[reader.read(bytes)];
   });
   ssh.stderr.on("data", (text: Buffer) => {
-    said = (said + text.toString()).slice(-STDERR_LENGTH_MAX);
+    stderr = (stderr + text.toString()).slice(-STDERR_LENGTH_MAX);
   });
   // Ignore write errors: if ssh exits early, its exit code gives the reason.
   ssh.stdin.on("error", () => undefined);
   ssh.on("close", (code) => {
-    if (line.state === "asked") refuse(reasonOf(code, said));
+    if (connection.state === "requested") refuse(reasonOf(code, stderr));
     else client.end();
   });
   client.pipe(ssh.stdin);
   ssh.stdout.pipe(client, { end: false });
   ssh.unref();
   for (const pipe of [ssh.stdout, ssh.stderr]) (pipe as net.Socket).unref();
-  return line;
+  return connection;
 }
 
 /** Derives the reason for a failure from the last line of ssh's error output. */
-function reasonOf(code: number | null, said: string): string {
-  const last = said.trim().split("\n").at(-1)?.trim() || `ssh exited with code ${code}`;
+function reasonOf(code: number | null, stderr: string): string {
+  const last = stderr.trim().split("\n").at(-1)?.trim() || `ssh exited with code ${code}`;
   if (/Permission denied|Host key/.test(last)) {
     return `${last} (SSH must log in without a prompt: use a key and accept the host key first)`;
   }
@@ -173,10 +176,10 @@ function reasonOf(code: number | null, said: string): string {
  */
 function refuse(client: net.Socket, message: string): void {
   const body = JSON.stringify({ message });
-  const answer = () =>
+  const respond = () =>
     client.end(
       `HTTP/1.1 503 Service Unavailable\r\nConnection: close\r\nContent-Length: ${Buffer.byteLength(body)}\r\n\r\n${body}`,
     );
-  if (client.bytesRead > 0) answer();
-  else client.once("data", answer);
+  if (client.bytesRead > 0) respond();
+  else client.once("data", respond);
 }

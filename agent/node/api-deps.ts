@@ -23,9 +23,9 @@ import type { ApiDeps, LocalNode } from "./lifecycle/node-api.ts";
 import { IS_PREPARING, IS_WORKER, NOT_IN_SWARM } from "./lifecycle/errors.ts";
 import { identityOf, type ManagerComponents, managerOf, type Member } from "./lifecycle/state.ts";
 
-/** How long a request waits for a lifecycle step in progress, such as startup or promotion. */
+/** How long an API request waits if the node is still starting, being promoted or otherwise changing its state. */
 const START_WAIT_MS = 5_000;
-const ASK_TIMEOUT_MS = 2_000;
+const QUERY_TIMEOUT_MS = 2_000;
 const FIND_TIMEOUT_MS = 3_000;
 const CONNECTIONS_TIMEOUT_MS = 6_000;
 
@@ -34,17 +34,17 @@ export type LifecycleSteps = Pick<ApiDeps, "init" | "join" | "leave" | "unlock" 
 
 export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleSteps): ApiDeps {
   const { options, vault, attachments, clusterEvents, specVersions } = host;
-  const mustManage = () => managingMember(life, host);
+  const requireManager = () => managingMember(life, host);
   const node = () => statusOf(life, host);
   const callLeader: ApiDeps["callLeader"] = async (method, params, limits) =>
-    callOnLeader(await mustManage(), method, params, limits);
+    callOnLeader(await requireManager(), method, params, limits);
   return {
     ...steps,
     engineSocket: options.engineSocket,
     version: options.version,
     localNode: node,
     read: async (read) => {
-      const { manager } = (await mustManage()).parts;
+      const { manager } = (await requireManager()).parts;
       const mark = currentReadMark();
       return manager.read(
         (view) => {
@@ -57,10 +57,11 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
           }),
       );
     },
-    propose: async (actions, by) => (await mustManage()).parts.manager.propose(actions, "all", by),
-    clusterStatus: async () => clusterStatus(await mustManage()),
+    propose: async (actions, by) =>
+      (await requireManager()).parts.manager.propose(actions, "all", by),
+    clusterStatus: async () => clusterStatus(await requireManager()),
     managers: async () => {
-      const { member, parts } = await mustManage();
+      const { member, parts } = await requireManager();
       return collectManagerReports(
         member,
         parts.manager.status().members,
@@ -82,8 +83,9 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       return () => void host.changeListeners.delete(handler);
     },
     writeEventLog: (entry) => managerOf(life.now.state)?.services.eventLog?.write(entry),
-    readEventLog: async (span) => (await mustManage()).parts.services.eventLog?.read(span) ?? [],
-    openLine: async (nodeId) => (await mustManage()).parts.streams.open(nodeId, "http"),
+    readEventLog: async (span) =>
+      (await requireManager()).parts.services.eventLog?.read(span) ?? [],
+    openLine: async (nodeId) => (await requireManager()).parts.streams.open(nodeId, "http"),
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);
@@ -98,16 +100,16 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
     connections: async () =>
       (await callLeader("net-connections", {}, { timeoutMs: CONNECTIONS_TIMEOUT_MS })).nodes,
     use: async (params) => (await callLeader("use", params)).nodes,
-    backup: async () => backup(host, await mustManage()),
+    backup: async () => backup(host, await requireManager()),
     logs: logDeps(life, host),
     rotateDataKey: async () => {
-      const { manager } = (await mustManage()).parts;
+      const { manager } = (await requireManager()).parts;
       const cluster = await manager.read((view) => view.cluster());
       if (!cluster) throw new ClusterError("unavailable", IS_PREPARING);
       await manager.propose(planRotation(cluster, vault.prepare(host.clock.nowMs())));
     },
     proveExternalCa: async (urls, rootPem) => {
-      const { member } = await mustManage();
+      const { member } = await requireManager();
       const { nodeId, clusterId } = member.identity;
       const { csrPem } = await createKeyAndCsr();
       const request = { csrPem, nodeId, role: "manager" as const, clusterId };
@@ -131,18 +133,19 @@ type Managing = { member: Member; parts: ManagerComponents };
  * @throws {ClusterError} with code `unavailable` and Docker's message if the node is not a running manager.
  */
 async function managingMember(
-  { now, deps: ports, exclusive }: Lifecycle,
+  { now, deps, exclusive }: Lifecycle,
   host: NodeHost,
 ): Promise<Managing> {
-  const found = (): Managing | undefined => {
+  const currentManager = (): Managing | undefined => {
     const parts = managerOf(now.state);
     return parts && now.state.type === "member" ? { member: now.state, parts } : undefined;
   };
   if (now.state.type !== "out") {
     if (host.lock.isLocked()) throw new ClusterError("unavailable", LOCKED);
-    if (!found()) await Promise.race([exclusive(async () => {}), Bun.sleep(START_WAIT_MS)]);
+    if (!currentManager())
+      await Promise.race([exclusive(async () => {}), Bun.sleep(START_WAIT_MS)]);
   }
-  const managing = found();
+  const managing = currentManager();
   if (managing) return managing;
   const { state, isEntering, trouble } = now;
   // Report why startup is blocked: the disk is full, or the data files need another shoal version.
@@ -152,7 +155,7 @@ async function managingMember(
   if (state.type === "out") {
     throw new ClusterError("unavailable", isEntering ? IS_PREPARING : NOT_IN_SWARM);
   }
-  if (state.type !== "member" || ports.readCertificate(state.tls).role !== "manager") {
+  if (state.type !== "member" || deps.readCertificate(state.tls).role !== "manager") {
     throw new ClusterError("unavailable", IS_WORKER);
   }
   throw new ClusterError("unavailable", trouble ? `${IS_PREPARING} ${trouble}` : IS_PREPARING);
@@ -162,12 +165,12 @@ async function managingMember(
 async function clusterStatus({ member, parts: { manager } }: Managing): Promise<RaftStatus> {
   const status = await manager.freshStatus();
   if (status.isLeader) return status;
-  const leader = status.members.find((one) => one.nodeId === status.leaderId);
-  // Without a leader, report which managers this one can reach.
+  const leader = status.members.find((candidate) => candidate.nodeId === status.leaderId);
+  // There is no leader to ask, so return this manager's own view of which managers are reachable.
   if (!leader) return manager.status();
   try {
     const { nodeId, addr } = leader;
-    const limits = { timeoutMs: ASK_TIMEOUT_MS };
+    const limits = { timeoutMs: QUERY_TIMEOUT_MS };
     return (await member.pool.request(nodeId, addr, "cluster-status", {}, limits)).status;
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
@@ -184,7 +187,7 @@ async function callOnLeader<M extends ManagerMethod>(
   const { isLeader, leaderId, members } = parts.manager.status();
   const { methods } = parts.services;
   if (isLeader && methods) return methods[method](params);
-  const leader = members.find((one) => one.nodeId === leaderId);
+  const leader = members.find((candidate) => candidate.nodeId === leaderId);
   if (!leader) throw new ClusterError("unavailable", "The cluster has no leader at the moment");
   try {
     return await member.pool.request(leader.nodeId, leader.addr, method, params, limits);
@@ -236,7 +239,7 @@ function logDeps(life: Lifecycle, host: NodeHost): LogDeps {
         relay: parts.services.logs,
         leader: () => {
           const { leaderId, members } = parts.manager.status();
-          return members.find((one) => one.nodeId === leaderId);
+          return members.find((candidate) => candidate.nodeId === leaderId);
         },
         connect: ({ addr, nodeId: expectNodeId }) =>
           host.clock.connect({
@@ -266,10 +269,10 @@ async function metrics(
 ): Promise<string> {
   const local = localComponentsOf(now);
   const manager = managerOf(now.state)?.manager;
-  const meshStatus = await local?.askMesh("status", ASK_TIMEOUT_MS);
+  const meshStatus = await local?.askMesh("status", QUERY_TIMEOUT_MS);
   // Reading the kernel's connection counters may time out. Serve the other metrics anyway.
   const connections = await local
-    ?.askMesh("connections", ASK_TIMEOUT_MS)
+    ?.askMesh("connections", QUERY_TIMEOUT_MS)
     .catch((error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;
       return undefined;

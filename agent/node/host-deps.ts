@@ -34,13 +34,13 @@ export const CONNECT_TIMEOUT_MS = 2_000;
 /** Maximum connect timeout. Over a satellite link the handshake takes three round trips of 600 ms each. */
 const CONNECT_TIMEOUT_MS_MAX = 8_000;
 /** The maximum number of manager addresses for which a longer connect timeout is remembered. */
-const SLOW_MAX = 64;
+const SLOW_ADDRESSES_MAX = 64;
 
 export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDeps {
   const { vault } = host;
   const { log } = host.options;
   const tls = () => (now.state.type === "member" ? now.state.tls : undefined);
-  const patiently = createAdaptiveTimeout();
+  const withAdaptiveTimeout = createAdaptiveTimeout();
   const sign = createCertificateSigner({
     vault,
     tls,
@@ -51,10 +51,10 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
    * The manager-only dependencies. They are imported when a manager's threads first start, so that worker nodes never
    * load the module.
    */
-  let managerPorts: ManagerDeps | undefined;
-  const ofManager = (): ManagerDeps => {
-    assert(managerPorts !== undefined, "A manager's threads start before its other parts");
-    return managerPorts;
+  let managerDeps: ManagerDeps | undefined;
+  const requireManagerDeps = (): ManagerDeps => {
+    assert(managerDeps !== undefined, "A manager's threads start before its other parts");
+    return managerDeps;
   };
   return {
     files: nodeFiles(host),
@@ -62,16 +62,17 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
     readCertificate: ({ certificatePem }) => readCertificate(certificatePem),
     createCertificateRenewer: createCertificateRenewer,
     sign,
-    createDataKeyController: (ports) => createDataKeyController({ ...ports, vault }),
-    createPool: (ports) => createPool({ ...ports, connect: host.clock.connect }),
+    createDataKeyController: (deps) => createDataKeyController({ ...deps, vault }),
+    createPool: (deps) => createPool({ ...deps, connect: host.clock.connect }),
     connect: async (member, addr) => {
-      const connection = await patiently(addr, (timeoutMs) =>
+      const connection = await withAdaptiveTimeout(addr, (timeoutMs) =>
         host.clock.connect({
           addr,
           tls: member.tls,
           timeoutMs,
           expectRole: "manager",
-          // A manager's connection may relay other nodes' sessions, so it needs a larger queue.
+          // A manager may relay other nodes' sessions to the leader over this connection, so it needs a larger send
+          // queue.
           ...(managerOf(member) ? { queueBytesMax: RELAY_QUEUE_BYTES_MAX } : {}),
           handlers: sessionHandlers(host, now, member),
           onHandlerError: (where, error) => reportBug(host, where, error),
@@ -86,18 +87,21 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
       host.attachmentNames.take(message);
       host.encryption.take(message);
     },
-    startThreads: async (member, ports) => {
+    startThreads: async (member, deps) => {
       const { createManagerDeps } = await import("./manager-deps.ts");
-      managerPorts ??= createManagerDeps(host, sign);
-      return managerPorts.startThreads(member, ports);
+      managerDeps ??= createManagerDeps(host, sign);
+      return managerDeps.startThreads(member, deps);
     },
-    serve: (...given) => ofManager().serve(...given),
-    startServices: (...given) => ofManager().startServices(...given),
-    listen: (...given) => ofManager().listen(...given),
+    serve: (...args) => requireManagerDeps().serve(...args),
+    startServices: (...args) => requireManagerDeps().startServices(...args),
+    listen: (...args) => requireManagerDeps().listen(...args),
   };
 }
 
-/** Returns a connect wrapper that doubles an address's timeout each time it expires. */
+/**
+ * Returns a function that connects to an address with a timeout. Each time a connection attempt times out, the timeout
+ * for that address doubles, up to CONNECT_TIMEOUT_MS_MAX.
+ */
 export function createAdaptiveTimeout() {
   const timeouts = new Map<string, number>();
   return async <T>(addr: string, connect: (timeoutMs: number) => Promise<T>): Promise<T> => {
@@ -106,7 +110,7 @@ export function createAdaptiveTimeout() {
       return await connect(timeoutMs);
     } catch (error) {
       if (error instanceof ClusterError && error.code === "deadline") {
-        if (timeouts.size >= SLOW_MAX) timeouts.clear();
+        if (timeouts.size >= SLOW_ADDRESSES_MAX) timeouts.clear();
         timeouts.set(addr, Math.min(CONNECT_TIMEOUT_MS_MAX, timeoutMs * 2));
       }
       throw error;
@@ -118,8 +122,8 @@ export function createAdaptiveTimeout() {
 function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
   const managerIds = () => {
     const identity = identityOf(now.state);
-    // Stop reporting managers if the node has left the cluster. This also covers a rejoin, which gives the node a new
-    // ID.
+    // Return no managers if the node has left the cluster since this session was opened. Comparing IDs also detects a
+    // node that has left and joined again, because it then has a new ID.
     if (identity?.nodeId !== member.identity.nodeId) return undefined;
     return identity.managers.map(({ nodeId }) => nodeId);
   };

@@ -28,9 +28,9 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
   const { options, vault, doctor } = host;
   const { log, random } = options;
   return {
-    startThreads: (member, ports) => startThreads(host, member, ports),
+    startThreads: (member, deps) => startThreads(host, member, deps),
     serve: (_life, member, manager) => {
-      const { bootstrap: formation } = options;
+      const { bootstrap } = options;
       const { nodeId } = member.identity;
       const rpc: ManagerRpc = managerRpc({
         manager,
@@ -39,7 +39,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
         random,
         vault,
         sign,
-        ...(formation ? { form: formation.answer } : {}),
+        ...(bootstrap ? { form: bootstrap.answer } : {}),
         netDoctor: (ref) => {
           const parts = { manager, rpc, pool: member.pool };
           return createDoctorRouter({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
@@ -48,7 +48,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
       return rpc;
     },
     startServices: (life, member, parts) => startManagerServices(life, host, member, parts),
-    listen: async ({ identity, tls }, ports) => {
+    listen: async ({ identity, tls }, deps) => {
       const { host: address, port } = parseHostPort(
         identity.listenAddr,
         "ListenAddr",
@@ -56,7 +56,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
       );
       try {
         return await startRpcServer({
-          ...ports,
+          ...deps,
           host: address,
           port,
           tls,
@@ -74,7 +74,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
   };
 }
 
-async function startThreads(host: NodeHost, member: Member, ports: ThreadsOptions) {
+async function startThreads(host: NodeHost, member: Member, deps: ThreadsOptions) {
   const { options, dataDir, lock, reseal } = host;
   const { log } = options;
   lock.settle(() => reseal(member.tls));
@@ -84,7 +84,7 @@ async function startThreads(host: NodeHost, member: Member, ports: ThreadsOption
   try {
     manager = await startManager(
       {
-        ...ports,
+        ...deps,
         dataDir,
         storageKey: loadStorageKey(dataDir, lock.files),
         log: log.child({ component: "manager" }),

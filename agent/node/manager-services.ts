@@ -1,6 +1,6 @@
 /**
- * Starts a manager's background services: autolock, network keys, feature level, state check, event log and the API's
- * change feeds.
+ * Starts a manager's background services: autolock, the keys of encrypted networks, raising the cluster's feature
+ * level, comparing the managers' states, the event log, and change notifications for the API.
  */
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
@@ -21,8 +21,8 @@ import type { ManagerServices, ManagerMethods, Member } from "./lifecycle/state.
 import { managerMethods } from "./manager-methods.ts";
 
 /**
- * The timeout for fetching another manager's state digest. It is long because that manager may first have to apply a
- * backlog of log entries.
+ * The timeout for fetching the hash of another manager's cluster state. It is long because that manager may first have
+ * to apply a backlog of Raft log entries.
  */
 const DIGEST_TIMEOUT_MS = 15_000;
 
@@ -43,7 +43,7 @@ export function startManagerServices(
     onDiffers: (index) => rebuildState(life, member, index),
     log: log.child({ component: "state-check" }),
   });
-  const lockKeeper = startLockController({
+  const lockController = startLockController({
     lock,
     vault,
     manager,
@@ -95,13 +95,13 @@ export function startManagerServices(
         tasksChanged();
     },
     clusterChanged: () => {
-      lockKeeper.wake();
+      lockController.wake();
       vault.follow(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
     statusChanged: clusterEvents.takeStatus,
     eventLog,
     stop: async () => {
-      for (const part of [level, check, meshKeys, lockKeeper]) part.stop();
+      for (const part of [level, check, meshKeys, lockController]) part.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

@@ -14,11 +14,11 @@ export type NodeMetrics = {
   isSessionOpen: boolean;
   /** The Raft status, on managers only. Replication progress and reachability are included only on the leader. */
   raft?: RaftStatus;
-  /** Managers only: node counts from the locally applied state. */
+  /** The number of nodes in each state, from this manager's copy of the cluster state. Absent on workers. */
   nodes?: NodeCounts;
   /**
-   * How many kernel networking objects have been found changed and repaired since the agent started, by kind. Absent
-   * outside a cluster.
+   * How many routes, devices and firewall rules the agent has restored after something else changed them, by kind.
+   * Counted since the agent started. Absent outside a cluster.
    */
   meshRepairs?: Record<string, number>;
   /** New connections that this node has load-balanced, by service and by virtual IP or published port. */

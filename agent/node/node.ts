@@ -41,13 +41,13 @@ import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
   api: ApiDeps;
-  /** Restarts this node as a cluster member, if node.json shows that it belongs to a cluster. */
+  /** Starts the node. If node.json shows that it belongs to a cluster, the node resumes its role in that cluster. */
   start(): Promise<void>;
   /**
-   * Stops the node. `farewell` is the reason reported to the leader; if it is absent, systemd is asked whether the host
-   * is shutting down.
+   * Stops the node. `reason` tells the leader why the agent is stopping. Without a reason, the agent asks systemd
+   * whether the host is shutting down.
    */
-  stop(farewell?: ShutdownReason): Promise<void>;
+  stop(reason?: ShutdownReason): Promise<void>;
   /**
    * Returns why the node is not fully working. Returns undefined if it is working, or if it is merely waiting for an
    * operator to join or unlock it.
@@ -62,10 +62,10 @@ export function createNode(options: NodeOptions): Node {
    * The error to report if the data files are in a format that this version does not support. While it is set, every
    * lifecycle operation fails, so that the files stay untouched.
    */
-  let refusal: ClusterError | undefined;
+  let formatError: ClusterError | undefined;
   const exclusive = <T>(step: () => Promise<T>): Promise<T> =>
     core.exclusive(async () => {
-      if (refusal) throw refusal;
+      if (formatError) throw formatError;
       return step();
     });
   const host = createNodeHost(options, core);
@@ -107,22 +107,22 @@ export function createNode(options: NodeOptions): Node {
         } catch (error) {
           if (!isUnsupportedFormatError(error)) throw error;
           // Keep running and report the reason, because exiting would only cause a restart loop.
-          refusal = new ClusterError(
+          formatError = new ClusterError(
             "unavailable",
             `${error.message}. This node's containers keep running`,
           );
-          now.trouble = refusal.message;
-          options.log.error(refusal.message);
+          now.trouble = formatError.message;
+          options.log.error(formatError.message);
         }
       }),
-    notReadyReason: () => refusal?.message ?? notReadyReason(now, api.localNode()),
-    stop: async (farewell) => {
+    notReadyReason: () => formatError?.message ?? notReadyReason(now, api.localNode()),
+    stop: async (reason) => {
       addressWatch.stop();
       addressFollower?.stop();
       host.attachmentNames.stop();
       host.encryption.stop();
       host.clock.stop();
-      await stopNode(life, farewell ? Promise.resolve(farewell) : reasonToStop());
+      await stopNode(life, reason ? Promise.resolve(reason) : reasonToStop());
       await host.composeThread.close();
     },
   };
@@ -156,7 +156,7 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
   const { dataDir, lock, options } = host;
   const found = loadIdentity(dataDir);
   if (!found) {
-    await sweep(life, host);
+    await cleanUpAfterCrash(life, host);
     return;
   }
   const { formatVersion: _, ...rest } = found;
@@ -205,10 +205,10 @@ async function resumeFrom(
 }
 
 /**
- * Cleans up after a crash. Either a join or init crashed before it wrote node.json, or a leave crashed after it deleted
- * node.json.
+ * Removes leftover files and containers when the agent starts without node.json. They exist if the agent crashed during
+ * a join or init before it wrote that file, or during a leave after it deleted the file.
  */
-async function sweep(
+async function cleanUpAfterCrash(
   { log }: Lifecycle,
   { options, dataDir, vault, lock }: NodeHost,
 ): Promise<void> {

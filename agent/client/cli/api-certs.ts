@@ -38,7 +38,8 @@ export type ApiCertificateFlags = {
 
 /**
  * Creates the requested certificates in `dir`.
- * @throws {ClusterError} `invalid-argument` for invalid flags; `in-use` if a certificate with the same name exists.
+ * @throws {ClusterError} with code `invalid-argument` if a flag is invalid, or `in-use` if a certificate with the same
+ * name exists.
  */
 export async function makeApiCertificates(dir: string, flags: ApiCertificateFlags): Promise<void> {
   const hosts = flags.host ?? [];
@@ -62,12 +63,13 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
   }
   const access = accessOf(flags);
   const { stack: stacks = [] } = flags;
-  refuseStacks(stacks, access);
+  validateStacks(stacks, access);
   const [firstHost, ...otherHosts] = hosts;
-  const wanted: { kind: "server" | "client"; names: [string, ...string[]] }[] = [];
-  if (firstHost !== undefined) wanted.push({ kind: "server", names: [firstHost, ...otherHosts] });
-  if (flags.client !== undefined) wanted.push({ kind: "client", names: [flags.client] });
-  if (wanted.length === 0) {
+  const requested: { kind: "server" | "client"; names: [string, ...string[]] }[] = [];
+  if (firstHost !== undefined)
+    requested.push({ kind: "server", names: [firstHost, ...otherHosts] });
+  if (flags.client !== undefined) requested.push({ kind: "client", names: [flags.client] });
+  if (requested.length === 0) {
     throw invalid(
       "a certificate without a name",
       "pass --host for a server certificate or --client for a user certificate",
@@ -75,7 +77,7 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
   }
   const folderOf = (kind: string, name: string) =>
     join(dir, `${kind}-${name.replaceAll(":", "_")}`);
-  for (const { kind, names } of wanted) {
+  for (const { kind, names } of requested) {
     const folder = folderOf(kind, names[0]);
     if (!existsSync(folder)) continue;
     throw new ClusterError(
@@ -85,8 +87,8 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
   }
   const nowMs = Date.now();
   mkdirSync(dir, { recursive: true, mode: 0o700 });
-  const ca = await authorityOf(dir, nowMs);
-  for (const { kind, names } of wanted) {
+  const ca = await loadOrCreateCa(dir, nowMs);
+  for (const { kind, names } of requested) {
     const lifetimeMs = days * DAY_MS;
     const issued = await issueApiCertificate({
       ca,
@@ -120,7 +122,7 @@ function accessOf({ role, access = "all", client }: ApiCertificateFlags): Access
 }
 
 /** Validates --stack. The flag is rejected for the admin role, because an admin is equivalent to root on the hosts. */
-function refuseStacks(stacks: readonly string[], access: Access): void {
+function validateStacks(stacks: readonly string[], access: Access): void {
   if (stacks.length === 0) return;
   if (access === "all") {
     throw invalid(
@@ -133,15 +135,15 @@ function refuseStacks(stacks: readonly string[], access: Access): void {
       `a certificate for ${stacks.length} stacks`,
       `specify at most ${STACKS_MAX} stacks`,
     );
-  const bad = stacks.find((stack) => !STACK_NAME.test(stack));
-  if (bad !== undefined)
+  const invalidStack = stacks.find((stack) => !STACK_NAME.test(stack));
+  if (invalidStack !== undefined)
     throw invalid(
-      `a certificate with --stack "${bad}"`,
+      `a certificate with --stack "${invalidStack}"`,
       "a stack name has 1 to 63 letters, digits, dots, dashes or underscores, and starts with a letter or digit",
     );
 }
 
-async function authorityOf(dir: string, nowMs: number): Promise<CertificateAuthority> {
+async function loadOrCreateCa(dir: string, nowMs: number): Promise<CertificateAuthority> {
   const [certificatePath, keyPath] = [join(dir, "ca.pem"), join(dir, "ca-key.pem")];
   if (existsSync(certificatePath) || existsSync(keyPath)) {
     try {
@@ -151,8 +153,8 @@ async function authorityOf(dir: string, nowMs: number): Promise<CertificateAutho
         nowMs,
       });
     } catch (cause) {
-      const why = reasonOf(cause);
-      throw new ClusterError("invalid-argument", `Cannot use the CA in "${dir}": ${why}`, {
+      const reason = reasonOf(cause);
+      throw new ClusterError("invalid-argument", `Cannot use the CA in "${dir}": ${reason}`, {
         cause,
       });
     }
@@ -164,6 +166,6 @@ async function authorityOf(dir: string, nowMs: number): Promise<CertificateAutho
   return ca;
 }
 
-function invalid(what: string, hint: string): ClusterError {
-  return new ClusterError("invalid-argument", `Cannot create ${what}: ${hint}`);
+function invalid(subject: string, hint: string): ClusterError {
+  return new ClusterError("invalid-argument", `Cannot create ${subject}: ${hint}`);
 }

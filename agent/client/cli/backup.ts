@@ -41,22 +41,22 @@ export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<voi
   const path = flags.output ?? defaultName(backup);
   if (isToStdout) await Bun.write(Bun.stdout, bytes);
   else writeBackupAtomically(path, bytes);
-  say(`${isToStdout ? "Backup" : path}: ${summary(backup)}, ${bytes.length} bytes.`);
-  say(
+  printToStderr(`${isToStdout ? "Backup" : path}: ${summary(backup)}, ${bytes.length} bytes.`);
+  printToStderr(
     "The backup contains the cluster's CA key, join tokens and all secrets. Anyone who can read it can impersonate any node.",
   );
   if (secret === undefined) {
-    say(
+    printToStderr(
       "The backup is not encrypted and only its owner can read it. Use --passphrase-file to encrypt it.",
     );
   }
   if (passphrase === undefined && secret !== undefined) {
-    say(
+    printToStderr(
       'Autolock is on, so the backup is encrypted with the unlock key ("docker swarm unlock-key -q"). Store the key separately.',
     );
   }
   if (backup.header.isStale) {
-    say("WARNING: the cluster had no leader, so the backup may lack the latest changes.");
+    printToStderr("WARNING: the cluster had no leader, so the backup may lack the latest changes.");
   }
 }
 
@@ -70,7 +70,7 @@ export function readPassphrase(path: string | undefined): string | undefined {
   try {
     text = readFileSync(path, "utf8");
   } catch (cause) {
-    throw unusable("read the passphrase from", path, cause);
+    throw fileError("read the passphrase from", path, cause);
   }
   const [line = ""] = text.split(/\r?\n/, 1);
   if (line === "") {
@@ -106,16 +106,16 @@ function writeBackupAtomically(path: string, bytes: Uint8Array): void {
     renameSync(temporary, path);
   } catch (cause) {
     rmSync(temporary, { force: true });
-    throw unusable("write", path, cause);
+    throw fileError("write", path, cause);
   }
 }
 
-function unusable(what: string, path: string, cause: unknown): ClusterError {
+function fileError(operation: string, path: string, cause: unknown): ClusterError {
   const reason = reasonOf(cause);
-  return new ClusterError("invalid-argument", `Cannot ${what} ${path}: ${reason}`, { cause });
+  return new ClusterError("invalid-argument", `Cannot ${operation} ${path}: ${reason}`, { cause });
 }
 
 /** Writes to standard error, because standard output may carry the backup. */
-function say(line: string): void {
+function printToStderr(line: string): void {
   process.stderr.write(`${line}\n`);
 }

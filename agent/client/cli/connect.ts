@@ -6,9 +6,10 @@ import { DEFAULT_SOCKET } from "../../host/default-paths.ts";
 import { plainText } from "../../host/plain-text.ts";
 
 /**
- * Creates the API client. If the command will change a remote cluster, first prints the cluster's address on standard
- * error.
- * @throws {ClusterError} `invalid-argument` if the endpoint settings are invalid; `unavailable` if it is unreachable.
+ * Creates the API client. If the command will change a remote cluster, the cluster's address is first printed on
+ * standard error.
+ * @throws {ClusterError} with code `invalid-argument` if the endpoint settings are invalid, or `unavailable` if the
+ * endpoint is unreachable.
  */
 export async function connect(
   flags: EndpointFlags,
@@ -19,8 +20,8 @@ export async function connect(
   if (effect === "changes" && selectedBy !== undefined) {
     process.stderr.write(plainText(`Target: ${api.name} (${selectedBy})\n`));
   }
-  // Ping first, with a short timeout. The command's real requests may wait for minutes, so they would hang on a host
-  // that drops packets.
+  // Check the connection with a ping, which has a short timeout. The command's own requests may wait for minutes, so
+  // without this check the command would hang if the host drops packets.
   if (target.type === "tcp") await textOf(await api.call("/_ping"));
   return api;
 }

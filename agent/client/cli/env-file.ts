@@ -28,20 +28,20 @@ export function parseEnvFile(
   text: string,
   { path, env }: { path: string; env: Readonly<Record<string, string | undefined>> },
 ): EnvFile {
-  const outside = Object.fromEntries(
+  const environment = Object.fromEntries(
     Object.entries(env).filter((entry): entry is [string, string] => entry[1] !== undefined),
   );
-  const found = new Map<string, string>();
+  const variables = new Map<string, string>();
   const warnings = new Set<string>();
   let rest = text.replaceAll("\r\n", "\n");
-  const refuse = (why: string): never => {
+  const fail = (reason: string): never => {
     const line = text.replaceAll("\r\n", "\n").slice(0, -rest.length).split("\n").length;
-    throw new ClusterError("invalid-argument", `Cannot read ${path}: line ${line}: ${why}`);
+    throw new ClusterError("invalid-argument", `Cannot read ${path}: line ${line}: ${reason}`);
   };
   const expand = (name: string, value: string): string => {
     if (!value.includes("$")) return value;
-    const result = interpolate(value, { ...Object.fromEntries(found), ...outside });
-    if ("problem" in result) return refuse(`${name}: ${result.problem}`);
+    const result = interpolate(value, { ...Object.fromEntries(variables), ...environment });
+    if ("problem" in result) return fail(`${name}: ${result.problem}`);
     for (const unset of result.unset) {
       warnings.add(`${path}: the variable ${unset} is not set; using an empty string`);
     }
@@ -52,21 +52,21 @@ export function parseEnvFile(
     rest = rest.replace(/^(?:\s|#.*)+/, "");
     if (rest === "") break;
     const match = NAME.exec(rest);
-    const [, name = "", sign] = match ?? [];
+    const [, name = "", separator] = match ?? [];
     if (!match || name === "") {
-      return refuse(
+      return fail(
         "expected NAME=value; a name may contain letters, digits, _ . and -, but no spaces",
       );
     }
     const after = rest.slice(match[0].length);
-    let value = Object.hasOwn(outside, name) ? outside[name] : undefined;
+    let value = Object.hasOwn(environment, name) ? environment[name] : undefined;
     let next = after;
-    if (sign !== undefined) {
+    if (separator !== undefined) {
       const quote = after[0];
       if (quote === '"' || quote === "'") {
         const quoted = readQuoted(after, quote);
-        if (!quoted) return refuse(`the value of ${name} has no closing ${quote}`);
-        value = quote === "'" ? quoted.text : expand(name, withEscapes(quoted.text));
+        if (!quoted) return fail(`the value of ${name} has no closing ${quote}`);
+        value = quote === "'" ? quoted.text : expand(name, expandEscapes(quoted.text));
         next = after.slice(quoted.length);
       } else {
         const [line = ""] = after.split("\n", 1);
@@ -76,9 +76,9 @@ export function parseEnvFile(
     }
     rest = next;
     // A name that starts with a digit is not a valid variable, so it is ignored.
-    if (value !== undefined && !/^\d/.test(name)) found.set(name, value);
+    if (value !== undefined && !/^\d/.test(name)) variables.set(name, value);
   }
-  return { variables: Object.fromEntries(found), warnings: [...warnings] };
+  return { variables: Object.fromEntries(variables), warnings: [...warnings] };
 }
 
 /** Reads a quoted value and unescapes the quote character. Returns undefined if the closing quote is missing. */
@@ -112,7 +112,7 @@ const ESCAPES: Record<string, string> = {
   $: "$$",
 };
 
-function withEscapes(text: string): string {
+function expandEscapes(text: string): string {
   return text.replace(/\\(?:([abfnrtv"\\$])|0(\d{3}))/g, (all, letter?: string, octal?: string) =>
     letter === undefined ? octalText(octal ?? "", all) : (ESCAPES[letter] ?? all),
   );

@@ -25,9 +25,9 @@ export async function printEvents(
   const now = new Date();
   if (flags.at !== undefined) {
     const path = `/shoal/v1/journal/at/${encodeURIComponent(resolveTimeOfDay(flags.at, now))}`;
-    const past = (await api.json(path)) as HistoricalCluster;
-    if (flags.json) process.stdout.write(`${JSON.stringify(past)}\n`);
-    else print(renderHistory(past, name));
+    const history = (await api.json(path)) as HistoricalCluster;
+    if (flags.json) process.stdout.write(`${JSON.stringify(history)}\n`);
+    else print(renderHistory(history, name));
     return;
   }
   const query = new URLSearchParams({ since: resolveTimeOfDay(flags.since, now) });
@@ -60,8 +60,8 @@ export function renderHistory(
   }
   const rowsOf = (type: string, objects: readonly HistoricalObject[]) =>
     objects
-      .filter((one) => name === undefined || one.name === name || one.id === name)
-      .map((one) => [type, one.name, ...factTexts(one)]);
+      .filter((object) => name === undefined || object.name === name || object.id === name)
+      .map((object) => [type, object.name, ...factTexts(object)]);
   const rows = [...rowsOf("service", services), ...rowsOf("node", nodes)];
   return rows.length === 0
     ? "No matching service or node existed at that time."

@@ -9,11 +9,12 @@ const CONNECTIONS_MAX = 500;
 
 /**
  * Listens on the local port and forwards each connection to the task.
- * @throws {ClusterError} `invalid-argument` if `ports` is malformed; `unavailable` if the local port is in use.
+ * @throws {ClusterError} with code `invalid-argument` if `ports` is malformed, or `unavailable` if the local port is in
+ * use.
  */
 export async function forwardPort(api: ClusterApi, task: string, ports: string): Promise<void> {
-  const [here, there] = parsePorts(ports);
-  const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${there}`;
+  const [localPort, taskPort] = parsePorts(ports);
+  const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${taskPort}`;
   const serve = async (client: net.Socket) => {
     client.on("error", () => client.destroy());
     try {
@@ -25,7 +26,7 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
       stream.on("error", () => client.destroy());
       client.on("close", () => stream.destroy());
       stream.on("close", () => client.end());
-      // Either direction may close first (half-close).
+      // Pipe each direction separately, because one side may stop sending while it still receives (TCP half-close).
       client.pipe(stream);
       stream.pipe(client);
     } catch (error) {
@@ -39,28 +40,32 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
   await new Promise<void>((resolve, reject) => {
     server.once("error", (cause) =>
       reject(
-        new ClusterError("unavailable", `Cannot listen on 127.0.0.1:${here}: ${cause.message}`, {
-          cause,
-        }),
+        new ClusterError(
+          "unavailable",
+          `Cannot listen on 127.0.0.1:${localPort}: ${cause.message}`,
+          {
+            cause,
+          },
+        ),
       ),
     );
-    server.listen(here, "127.0.0.1", resolve);
+    server.listen(localPort, "127.0.0.1", resolve);
   });
   const address = server.address();
-  const port = typeof address === "object" && address ? address.port : here;
-  print(`Forwarding 127.0.0.1:${port} to port ${there} of ${task}. Press Ctrl-C to stop.`);
+  const port = typeof address === "object" && address ? address.port : localPort;
+  print(`Forwarding 127.0.0.1:${port} to port ${taskPort} of ${task}. Press Ctrl-C to stop.`);
 }
 
 /** Parses `8080:80`, or `80` for the same port on both sides. Local port 0 selects a free port. */
 export function parsePorts(text: string): [number, number] {
   const match = /^(?:(\d{1,5}):)?(\d{1,5})$/.exec(text);
-  const there = Number(match?.[2]);
-  const here = match?.[1] === undefined ? there : Number(match[1]);
-  if (!match || there < 1 || there > 65_535 || here > 65_535) {
+  const taskPort = Number(match?.[2]);
+  const localPort = match?.[1] === undefined ? taskPort : Number(match[1]);
+  if (!match || taskPort < 1 || taskPort > 65_535 || localPort > 65_535) {
     throw new ClusterError(
       "invalid-argument",
       `Invalid ports "${text}": expected <local port>:<task port>, such as 8080:80`,
     );
   }
-  return [here, there];
+  return [localPort, taskPort];
 }

@@ -68,7 +68,8 @@ export function registryAuths(
     const fromEnv = storedCredentials(envAuths, registry);
     if (fromEnv) return fromEnv;
     const helperKey = keyFor(config.credHelpers, registry);
-    // An empty helper name selects config.json for this registry, even if there is a default store.
+    // In `credHelpers`, an empty helper name means that this registry's credentials are in config.json, even if
+    // `credsStore` sets a default helper.
     const helper = helperKey === undefined ? config.credsStore : config.credHelpers?.[helperKey];
     if (!helper) return storedCredentials(config.auths, registry);
     const server = helperKey ?? keyFor(config.auths, registry) ?? serverOf(registry);
@@ -131,13 +132,13 @@ function storedCredentials(auths: Auths, registry: string): Credentials | undefi
   };
 }
 
-const answerSchema = z.object({ Username: z.string(), Secret: z.string() });
+const helperResponseSchema = z.object({ Username: z.string(), Secret: z.string() });
 
 /** Returns undefined if the helper has no credentials for the server. */
 function helperCredentials(path: string, helper: string, server: string): Credentials | undefined {
-  const answer = answerSchema.safeParse(runHelper(path, helper, server)).data;
-  if (!answer) return undefined;
-  const { Username: username, Secret } = answer;
+  const response = helperResponseSchema.safeParse(runHelper(path, helper, server)).data;
+  if (!response) return undefined;
+  const { Username: username, Secret } = response;
   const secret =
     username === TOKEN_NAME ? { identitytoken: Secret } : { username, password: Secret };
   return { ...secret, serveraddress: server };
@@ -145,10 +146,10 @@ function helperCredentials(path: string, helper: string, server: string): Creden
 
 function runHelper(path: string, helper: string, server: string): unknown {
   const program = `docker-credential-${helper}`;
-  const fail = (why: string) =>
+  const fail = (reason: string) =>
     new ClusterError(
       "invalid-argument",
-      `Cannot use --with-registry-auth: ${path} stores credentials in ${program}, ${why}`,
+      `Cannot use --with-registry-auth: ${path} stores credentials in ${program}, ${reason}`,
     );
   const found = /^[\w.-]+$/.test(helper)
     ? Bun.which(program, { PATH: process.env["PATH"] ?? "" })

@@ -16,7 +16,10 @@ export type RestoreFlags = {
   availability: string;
 };
 
-/** @throws {ClusterError} if the file is invalid or the agent rejects it. */
+/**
+ * Restores a cluster from the backup `file`.
+ * @throws {ClusterError} if the file is invalid or the agent rejects it.
+ */
 export async function runRestore(api: ApiClient, file: string, flags: RestoreFlags): Promise<void> {
   const bytes = await read(file);
   const backup = decodeBackup(bytes, readPassphrase(flags.passphraseFile));
@@ -29,7 +32,7 @@ export async function runRestore(api: ApiClient, file: string, flags: RestoreFla
     method: "POST",
     body: plain,
   });
-  // The response is a RestoreResult.
+  // The agent responds with a RestoreResult: the IDs of the cluster and the node, and counts of the restored objects.
   const result = (await response.json()) as Record<string, string | number>;
   const { header } = backup;
   process.stdout.write(

@@ -1,4 +1,4 @@
-/** `shoal slots`: lists, moves and releases the slots of a stateful service. */
+/** `shoal slots`: lists, moves and releases slots, which are the numbered replicas of a stateful service. */
 import type { SlotInfo } from "../../api/routes/slots.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
@@ -9,21 +9,21 @@ const slotPath = (service: string, slot: string) =>
   `${pathOf(service)}/${encodeURIComponent(slot)}`;
 
 export async function listSlots(api: ApiClient, service: string): Promise<void> {
-  const answer = await api.request(pathOf(service));
-  const slots = (await answer.json()) as SlotInfo[];
-  const rows = slots.map((one) => [
-    one.Name,
-    one.Node?.Hostname ?? "",
-    one.Node?.State ?? "",
-    one.TaskState ?? (one.IsUsed ? "" : "(scaled down)"),
-    Object.entries(one.Addresses)
+  const response = await api.request(pathOf(service));
+  const slots = (await response.json()) as SlotInfo[];
+  const rows = slots.map((slot) => [
+    slot.Name,
+    slot.Node?.Hostname ?? "",
+    slot.Node?.State ?? "",
+    slot.TaskState ?? (slot.IsUsed ? "" : "(scaled down)"),
+    Object.entries(slot.Addresses)
       .map(([network, address]) => `${network} ${address}`)
       .join(", "),
   ]);
   print(table(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows));
 }
 
-/** Pins a slot to `flags.node`, or to a node that the scheduler chooses. */
+/** Moves one replica (`slot`) of a stateful service to `flags.node`, or to a node that the scheduler chooses. */
 export async function moveSlot(
   api: ApiClient,
   service: string,
@@ -34,9 +34,9 @@ export async function moveSlot(
     method: "POST",
     body: { Node: flags.node ?? "", Force: flags.force === true },
   });
-  const where = flags.node === undefined ? "the next suitable node" : flags.node;
+  const target = flags.node === undefined ? "the next suitable node" : flags.node;
   process.stdout.write(
-    `Slot ${slot} of ${service} is now pinned to ${where}. Its volumes were not moved.\n`,
+    `Slot ${slot} of ${service} is now pinned to ${target}. Its volumes were not moved.\n`,
   );
 }
 

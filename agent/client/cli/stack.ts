@@ -33,15 +33,18 @@ export type FileFlags = {
 export type RollbackFlags = { revision?: string; plan?: boolean; withRegistryAuth?: boolean };
 export type WaitFlags = { detach?: boolean; timeout?: string };
 
-/** @throws {ClusterError} if a file cannot be read or the agent rejects the request. */
+/**
+ * Prints the changes that deploying the stack would make.
+ * @throws {ClusterError} if a file cannot be read or the agent rejects the request.
+ */
 export async function planDeployment(
   api: ApiClient,
   name: string,
   flags: FileFlags & { json?: boolean },
 ): Promise<void> {
-  const answer = await send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", requestOf(flags));
-  if (flags.json === true) process.stdout.write(`${JSON.stringify(answer, null, 2)}\n`);
-  else print(renderPlan(answer));
+  const plan = await send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", buildRequest(flags));
+  if (flags.json === true) process.stdout.write(`${JSON.stringify(plan, null, 2)}\n`);
+  else print(renderPlan(plan));
 }
 
 export async function deployStack(
@@ -50,10 +53,10 @@ export async function deployStack(
   flags: FileFlags & WaitFlags & { token?: string },
 ): Promise<void> {
   waitSecondsOf(flags);
-  const request = { ...requestOf(flags), Token: flags.token ?? "" };
-  const answer = await send<PlanResponse>(api, pathOf(name), "PUT", request);
-  print(renderPlan(answer, true));
-  await untilSettled(api, name, flags);
+  const request = { ...buildRequest(flags), Token: flags.token ?? "" };
+  const plan = await send<PlanResponse>(api, pathOf(name), "PUT", request);
+  print(renderPlan(plan, true));
+  await waitForConvergence(api, name, flags);
 }
 
 export async function rollBackStack(
@@ -71,19 +74,19 @@ export async function rollBackStack(
     flags.withRegistryAuth === true
       ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
       : {};
-  const answer = await send<PlanResponse>(api, path, "POST", body);
-  print(renderPlan(answer, flags.plan !== true));
-  if (flags.plan !== true) await untilSettled(api, name, flags);
+  const plan = await send<PlanResponse>(api, path, "POST", body);
+  print(renderPlan(plan, flags.plan !== true));
+  if (flags.plan !== true) await waitForConvergence(api, name, flags);
 }
 
 export async function listStacks(api: ApiClient): Promise<void> {
   const stacks = await get<StackSummary[]>(api, "/shoal/v1/stacks");
-  const rows = stacks.map((one) => [
-    one.Name,
-    String(one.Revision),
-    `${one.SettledCount}/${one.ServiceCount}`,
-    one.State,
-    ago(one.UpdatedAt, Date.now()),
+  const rows = stacks.map((stack) => [
+    stack.Name,
+    String(stack.Revision),
+    `${stack.SettledCount}/${stack.ServiceCount}`,
+    stack.State,
+    ago(stack.UpdatedAt, Date.now()),
   ]);
   print(table(["NAME", "REVISION", "SERVICES", "STATE", "UPDATED"], rows));
 }
@@ -117,8 +120,8 @@ function pathOf(name: string): string {
 }
 
 async function get<T>(api: ApiClient, path: string): Promise<T> {
-  const answer = await api.request(path);
-  return (await answer.json()) as T;
+  const response = await api.request(path);
+  return (await response.json()) as T;
 }
 
 async function send<T>(
@@ -127,21 +130,23 @@ async function send<T>(
   method: "POST" | "PUT",
   body: unknown,
 ): Promise<T> {
-  const answer = await api.request(path, { method, body });
-  return (await answer.json()) as T;
+  const response = await api.request(path, { method, body });
+  return (await response.json()) as T;
 }
 
 /**
  * Returns the images that a rollback may deploy, so that their registry credentials can be looked up.
  *
- * Without `revision`, the manager chooses the target. It may choose a revision that differs from the current one only
- * in its image digests. So this function returns the images of every revision from the current one back to the first
- * one with different specs.
+ * If `revision` is not given, the manager chooses the revision, and this client cannot predict which one. The manager
+ * also compares image digests, which the revisions' specs do not show. This function therefore collects the images of
+ * each revision, from the newest back to the first one whose specs differ from the newest.
  */
 async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
   const numbers = revision
     ? [revision]
-    : (await get<StackDetails>(api, pathOf(name))).Revisions.map((one) => one.Number).toReversed();
+    : (await get<StackDetails>(api, pathOf(name))).Revisions.map(
+        (entry) => entry.Number,
+      ).toReversed();
   const models: StackModel[] = [];
   for (const number of numbers) {
     const path = `${pathOf(name)}/revisions/${encodeURIComponent(number)}`;
@@ -158,7 +163,7 @@ async function rollbackImages(api: ApiClient, name: string, revision?: string): 
  * Builds the request: the Compose files, the variables (from the environment and from `.env` or --env-file), and the
  * files that they reference. Relative paths are resolved against the first Compose file's directory.
  */
-function requestOf(flags: FileFlags): StackRequestBody {
+function buildRequest(flags: FileFlags): StackRequestBody {
   const [first = ""] = flags.composeFile;
   const dir = first === "-" ? process.cwd() : dirname(resolve(first));
   const files = flags.composeFile.map((path) => ({
@@ -167,13 +172,13 @@ function requestOf(flags: FileFlags): StackRequestBody {
   }));
   const envFile = flags.envFile ?? join(dir, ".env");
   const isEnvFile = flags.envFile !== undefined || existsSync(envFile);
-  const given = isEnvFile
+  const parsedEnv = isEnvFile
     ? parseEnvFile(readText(envFile), { path: envFile, env: process.env })
     : { variables: {}, warnings: [] };
-  for (const warning of given.warnings) process.stderr.write(`${plainText(warning)}\n`);
+  for (const warning of parsedEnv.warnings) process.stderr.write(`${plainText(warning)}\n`);
   const env: Record<string, string> = {};
   // Override PWD, so that relative bind mount sources are resolved against the first Compose file's directory.
-  for (const [key, value] of Object.entries({ ...given.variables, ...process.env, PWD: dir })) {
+  for (const [key, value] of Object.entries({ ...parsedEnv.variables, ...process.env, PWD: dir })) {
     if (value !== undefined) env[key] = value;
   }
   const Contents: Record<string, string> = {};
@@ -181,7 +186,7 @@ function requestOf(flags: FileFlags): StackRequestBody {
     const found = resolve(dir, path.replace(/^~(?=\/)/, homedir()));
     // Skip a missing file, which may be optional. If it is required, the manager reports the Compose file line that
     // names it.
-    if (existsSync(found)) Contents[path] = readNamed(found).toString("base64");
+    if (existsSync(found)) Contents[path] = readBytes(found).toString("base64");
   }
   return {
     Files: files.map(({ name: Name, text: Text }) => ({ Name, Text })),
@@ -195,7 +200,7 @@ function requestOf(flags: FileFlags): StackRequestBody {
   };
 }
 
-function readNamed(path: string): Buffer {
+function readBytes(path: string): Buffer {
   try {
     return readFileSync(path);
   } catch (error) {
@@ -204,12 +209,15 @@ function readNamed(path: string): Buffer {
 }
 
 function readText(path: string): string {
-  const text = decodeText(readNamed(path));
+  const text = decodeText(readBytes(path));
   if (text !== undefined) return text;
   throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
 }
 
-/** Returns --timeout in seconds. @throws {ClusterError} `invalid-argument` unless it is a positive number. */
+/**
+ * Returns --timeout in seconds.
+ * @throws {ClusterError} with code `invalid-argument` if the value is not a positive number.
+ */
 function waitSecondsOf({ timeout }: WaitFlags): number {
   const seconds = Number(timeout ?? WAIT_S_DEFAULT);
   if (seconds > 0) return seconds;
@@ -225,32 +233,32 @@ const SETTLED = ["scheduled", "completed", "running"];
  * Waits for the stack's services to converge.
  * @throws {ClusterError} with code `failed-precondition` if an update failed, or `deadline` if --timeout expires.
  */
-async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
+async function waitForConvergence(api: ApiClient, name: string, flags: WaitFlags): Promise<void> {
   if (flags.detach === true) return;
   const waitS = waitSecondsOf(flags);
-  const endsAtMs = performance.now() + waitS * 1_000;
-  const told = new Map<string, string>();
+  const deadlineMs = performance.now() + waitS * 1_000;
+  const printedLines = new Map<string, string>();
   for (;;) {
     const stack = await get<StackDetails>(api, pathOf(name));
-    for (const one of stack.Services) {
-      const line = progressOf(one);
-      if (told.get(one.Name) !== line) print(line);
-      told.set(one.Name, line);
+    for (const service of stack.Services) {
+      const line = progressLine(service);
+      if (printedLines.get(service.Name) !== line) print(line);
+      printedLines.set(service.Name, line);
     }
     const { State: state } = stack;
     if (SETTLED.includes(state)) return;
-    const open = stack.Services.filter((one) => !SETTLED.includes(one.State));
-    const tell = open.map((one) => `  ${progressOf(one)}`).join("\n");
+    const unsettled = stack.Services.filter((service) => !SETTLED.includes(service.State));
+    const progress = unsettled.map((service) => `  ${progressLine(service)}`).join("\n");
     if (["failed", "paused", "rolled-back", "missing"].includes(state)) {
       throw new ClusterError(
         "failed-precondition",
-        `Stack ${name} did not converge:\n${tell}\nRun "shoal why <service>" for details, or "shoal stack rollback ${name}" to roll back`,
+        `Stack ${name} did not converge:\n${progress}\nRun "shoal why <service>" for details, or "shoal stack rollback ${name}" to roll back`,
       );
     }
-    if (performance.now() > endsAtMs) {
+    if (performance.now() > deadlineMs) {
       throw new ClusterError(
         "deadline",
-        `Timed out after ${waitS} s; the deployment of stack ${name} continues:\n${tell}\nRun "shoal why <service>" for details`,
+        `Timed out after ${waitS} s; the deployment of stack ${name} continues:\n${progress}\nRun "shoal why <service>" for details`,
       );
     }
     await Bun.sleep(POLL_MS);
@@ -259,45 +267,45 @@ async function untilSettled(api: ApiClient, name: string, flags: WaitFlags): Pro
 
 // ---- output formatting ----
 
-function progressOf(one: StackDetails["Services"][number]): string {
-  const done = one.Completed > 0 ? `, ${one.Completed} completed` : "";
-  const reason = one.Reason === undefined ? "" : `: ${one.Reason}`;
-  return `${one.Name}  ${one.State}  ${one.Running}/${one.Desired}${done}${reason}`;
+function progressLine(service: StackDetails["Services"][number]): string {
+  const done = service.Completed > 0 ? `, ${service.Completed} completed` : "";
+  const reason = service.Reason === undefined ? "" : `: ${service.Reason}`;
+  return `${service.Name}  ${service.State}  ${service.Running}/${service.Desired}${done}${reason}`;
 }
 
 const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
 /** When a plan is printed, values longer than this are shortened to the part where the old and new value differ. */
 const VALUE_LENGTH_MAX = 80;
 /**
- * A shortened value keeps this many characters at its start. It keeps the same number of characters before the first
- * position at which the old and new value differ.
+ * When a long value is shortened for printing, this many characters are kept at its start. The same number of
+ * characters is kept as context before the first difference between the old and the new value.
  */
 const VALUE_HEAD_LENGTH = 20;
 
-/** Renders the changes that a deployment would make or, if `isDone` is true, the changes that it has made. */
-export function renderPlan(answer: PlanResponse, isDone = false): string {
-  const lines = answer.Warnings.map((text) => `warning: ${text}`);
-  for (const change of answer.Changes) {
+/** Renders the changes that a deployment would make or, if `isApplied` is true, the changes that it has made. */
+export function renderPlan(plan: PlanResponse, isApplied = false): string {
+  const lines = plan.Warnings.map((text) => `warning: ${text}`);
+  for (const change of plan.Changes) {
     if (change.Action === "keep") continue;
     const effect = change.Effect === undefined ? "" : `  (${change.Effect})`;
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
     const fields = change.Fields ?? [];
     for (const { Path, From, To } of fields) {
-      // A changed list item appears twice with the same path: as a removal and as an addition. Collect all values at
-      // that path, so that shortening a value keeps the part that differs from the others.
-      const beside = fields.filter((other) => other.Path === Path);
-      const texts = beside.flatMap((other) => [other.From, other.To]).map(textOf);
+      // If a list item has changed, the plan has two entries with the same path: one removes the old item and one adds
+      // the new item. Collect the values of both, so that a long value is shortened to the part where they differ.
+      const samePath = fields.filter((other) => other.Path === Path);
+      const texts = samePath.flatMap((other) => [other.From, other.To]).map(textOf);
       const shown = arrow(shortened(textOf(From), texts), shortened(textOf(To), texts));
       lines.push(`    ${Path}${shown === undefined ? "" : `: ${shown}`}`);
     }
   }
-  const kept = answer.Changes.filter(({ Action }) => Action === "keep").length;
-  if (kept > 0) lines.push(`= ${kept} unchanged`);
-  if (!answer.IsChange) lines.push(`No changes: revision ${answer.Revision} is up to date.`);
-  else if (isDone) lines.push(`Created revision ${answer.Revision}.`);
+  const unchangedCount = plan.Changes.filter(({ Action }) => Action === "keep").length;
+  if (unchangedCount > 0) lines.push(`= ${unchangedCount} unchanged`);
+  if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
+  else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
   else
     lines.push(
-      `This would create revision ${answer.Revision}. To apply exactly this plan, deploy with --token ${answer.Token}`,
+      `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,
     );
   return lines.join("\n");
 }
@@ -336,20 +344,20 @@ function sharedLength(a: string, b: string): number {
 }
 
 export function renderStack(stack: StackDetails, nowMs: number): string {
-  const services = stack.Services.map((one) => [
-    one.Name,
-    one.State,
-    `${one.Running}/${one.Desired}${one.Completed > 0 ? ` (${one.Completed} completed)` : ""}`,
-    one.Image.replace(/@sha256:.*/, ""),
-    one.Reason ?? "",
+  const services = stack.Services.map((service) => [
+    service.Name,
+    service.State,
+    `${service.Running}/${service.Desired}${service.Completed > 0 ? ` (${service.Completed} completed)` : ""}`,
+    service.Image.replace(/@sha256:.*/, ""),
+    service.Reason ?? "",
   ]);
-  const revisions = stack.Revisions.toReversed().map((one, index) => [
-    String(one.Number),
-    ago(one.At, nowMs),
-    String(one.Services),
+  const revisions = stack.Revisions.toReversed().map((revision, index) => [
+    String(revision.Number),
+    ago(revision.At, nowMs),
+    String(revision.Services),
     [
       index === 0 ? "current" : "",
-      one.Repeats === undefined ? "" : `same as revision ${one.Repeats}`,
+      revision.Repeats === undefined ? "" : `same as revision ${revision.Repeats}`,
     ]
       .filter(Boolean)
       .join(", "),

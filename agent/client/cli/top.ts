@@ -19,10 +19,10 @@ import { type UsageIndex, indexUsage } from "../console/usage.ts";
 import { createWatch } from "../console/watch.ts";
 import { print } from "./print.ts";
 
-const OWN_SCREEN = "\u001b[?1049h\u001b[?25l";
-const USUAL_SCREEN = "\u001b[?25h\u001b[?1049l";
+const ENTER_ALTERNATE_SCREEN = "\u001b[?1049h\u001b[?25l";
+const LEAVE_ALTERNATE_SCREEN = "\u001b[?25h\u001b[?1049l";
 const LOG_LINES = 200;
-const USE_PERIOD_MS = 2_000;
+const USAGE_PERIOD_MS = 2_000;
 
 type Key = { name?: string; ctrl?: boolean };
 
@@ -30,30 +30,30 @@ type Key = { name?: string; ctrl?: boolean };
 export async function runTop(api: ClusterApi): Promise<void> {
   // Test the connection before switching to the terminal's alternate screen, so that an error stays visible.
   await api.json("/shoal/v1/picture");
-  const known = emptyClusterState();
+  const cluster = emptyClusterState();
   const { stdin, stdout } = process;
   if (!stdin.isTTY || !stdout.isTTY) {
     const first = Promise.withResolvers<void>();
     const stop = createWatch(api).follow((update) => {
-      applyUpdate(known, update);
-      if (known.cluster) first.resolve();
+      applyUpdate(cluster, update);
+      if (cluster.cluster) first.resolve();
     });
     await first.promise;
     stop();
-    print(renderPlain(snapshotOfState(known), Date.now()));
+    print(renderPlain(snapshotOfState(cluster), Date.now()));
     return;
   }
 
   let state = FIRST_STATE;
-  /** Receives the keyboard input while a log or shell is open. */
-  let guest: ((bytes: Uint8Array) => void) | undefined;
-  let uses: UsageIndex | undefined;
-  const rows = () => rowsOf(state, snapshotOfState(known), Date.now(), uses);
+  /** The handler for keyboard input while a log or shell is open. Undefined while the lists are shown. */
+  let inputHandler: ((bytes: Uint8Array) => void) | undefined;
+  let usage: UsageIndex | undefined;
+  const rows = () => rowsOf(state, snapshotOfState(cluster), Date.now(), usage);
   const draw = () => {
-    if (guest) return;
+    if (inputHandler) return;
     const size = { rows: stdout.rows, columns: stdout.columns };
-    const lines = renderTop(state, rows(), snapshotOfState(known), {
-      failure: known.failure,
+    const lines = renderTop(state, rows(), snapshotOfState(cluster), {
+      failure: cluster.failure,
       size,
     });
     stdout.write(`\u001b[H${lines.map((line) => `${line}\u001b[K`).join("\r\n")}`);
@@ -65,18 +65,18 @@ export async function runTop(api: ClusterApi): Promise<void> {
       await act(api, effect.action);
       state = { ...state, message: "Done" };
     } else {
-      stdout.write(`${USUAL_SCREEN}\u001b[2J\u001b[H`);
-      const shown = effect.type === "log" ? showLog(api, effect) : showShell(api, effect.container);
-      guest = shown.input;
-      await shown.ended;
-      guest = undefined;
-      stdout.write(OWN_SCREEN);
+      stdout.write(`${LEAVE_ALTERNATE_SCREEN}\u001b[2J\u001b[H`);
+      const view = effect.type === "log" ? showLog(api, effect) : showShell(api, effect.container);
+      inputHandler = view.input;
+      await view.ended;
+      inputHandler = undefined;
+      stdout.write(ENTER_ALTERNATE_SCREEN);
     }
   };
   const onKey = (text: string | undefined, key: Key) => {
-    if (guest) return;
+    if (inputHandler) return;
     const name = key.ctrl && key.name === "c" ? "q" : (key.name ?? text ?? "");
-    const next = pressKey(state, name, rows(), snapshotOfState(known));
+    const next = pressKey(state, name, rows(), snapshotOfState(cluster));
     state = next.state;
     draw();
     if (!next.effect) return;
@@ -90,35 +90,36 @@ export async function runTop(api: ClusterApi): Promise<void> {
 
   // Register this handler before the keypress decoder. Otherwise the key that opens a log or shell would also be sent
   // to that log or shell as input.
-  stdin.on("data", (bytes: Uint8Array) => guest?.(bytes));
+  stdin.on("data", (bytes: Uint8Array) => inputHandler?.(bytes));
   emitKeypressEvents(stdin);
   stdin.setRawMode(true);
   stdin.on("keypress", onKey);
   stdout.on("resize", draw);
-  stdout.write(OWN_SCREEN);
+  stdout.write(ENTER_ALTERNATE_SCREEN);
   const stop = createWatch(api).follow((update) => {
-    applyUpdate(known, update);
+    applyUpdate(cluster, update);
     draw();
   });
-  const lookAtUse = async () => {
-    // The alerts list shows no resource usage.
-    if (!guest && state.list !== "alerts") uses = await usesOf(api);
+  const refreshUsage = async () => {
+    // Skip the request while the screen shows the alerts, a log or a shell, because none of them displays resource
+    // usage.
+    if (!inputHandler && state.list !== "alerts") usage = await fetchUsage(api);
     draw();
   };
-  const looking = setInterval(() => void lookAtUse(), USE_PERIOD_MS);
+  const usageTimer = setInterval(() => void refreshUsage(), USAGE_PERIOD_MS);
   await ended.promise;
-  clearInterval(looking);
+  clearInterval(usageTimer);
   stop();
   stdin.setRawMode(false);
   stdin.pause();
-  stdout.write(USUAL_SCREEN);
+  stdout.write(LEAVE_ALTERNATE_SCREEN);
 }
 
 /**
  * Fetches the cluster's resource usage. On failure it returns undefined and prints nothing, because the screen already
  * reports an unreachable manager.
  */
-async function usesOf(api: ClusterApi): Promise<UsageIndex | undefined> {
+async function fetchUsage(api: ClusterApi): Promise<UsageIndex | undefined> {
   try {
     return indexUsage((await api.json("/shoal/v1/use")) as NodeUsage[]);
   } catch (error) {
@@ -127,10 +128,10 @@ async function usesOf(api: ClusterApi): Promise<UsageIndex | undefined> {
   }
 }
 
-type Shown = { input(bytes: Uint8Array): void; ended: Promise<void> };
+type FullScreenView = { input(bytes: Uint8Array): void; ended: Promise<void> };
 
 /** Follows a log until a key is pressed. */
-function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): Shown {
+function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): FullScreenView {
   const abort = new AbortController();
   const ended = Promise.withResolvers<void>();
   const run = async () => {
@@ -154,7 +155,7 @@ function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): S
 }
 
 /** Attaches the terminal to a shell in the container until the shell exits. */
-function showShell(api: ClusterApi, container: string): Shown {
+function showShell(api: ClusterApi, container: string): FullScreenView {
   const ended = Promise.withResolvers<void>();
   const { stdout } = process;
   const shell = openShell(api, container, {

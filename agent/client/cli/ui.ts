@@ -21,12 +21,12 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
   }
   // Test the connection, so that an error is reported before the user opens a browser.
   await api.json("/shoal/v1/picture");
-  const shown = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });
-  print(shown.link());
+  const server = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });
+  print(server.link());
   print(
     "The link can be opened only once, and only on this machine. Press Enter for a new link, or Ctrl-C to stop.",
   );
-  process.stdin.on("data", () => print(shown.link()));
+  process.stdin.on("data", () => print(server.link()));
   // Ignore errors on standard input, so that the console keeps running when started without a terminal.
   process.stdin.on("error", () => undefined);
 }

@@ -28,7 +28,7 @@ export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
  * How long to wait for an upgraded host to come back. It covers the new binary's health check, a rollback and a network
  * outage of a few minutes.
  */
-const BACK_WITHIN_MS = 10 * 60_000;
+const RECONNECT_TIMEOUT_MS = 10 * 60_000;
 /** An error is printed only after it has lasted this long, because brief errors are normal while an agent restarts. */
 const REPORT_PROBLEM_AFTER_MS = 30_000;
 const LIST_TIMEOUT_MS = 30_000;
@@ -36,10 +36,11 @@ const ACTIVATE_TIMEOUT_MS = 300_000;
 const ACTIVATE_TRIES_MAX = 10;
 const POLL_MS = 1_000;
 const PROGRESS_MS = 10_000;
-const SURVEYS_AT_ONCE = 8;
+const SURVEY_CONCURRENCY = 8;
 const REPORT_TRIES_MAX = 10;
 const REPORT_PAUSE_MS = 2_000;
-const BY_HAND = "install the new binary on that host manually (install.sh --binary FILE)";
+const MANUAL_UPGRADE_HINT =
+  "install the new binary on that host manually (install.sh --binary FILE)";
 
 /** The fields of Docker's node object that this command reads. */
 type ApiNode = {
@@ -51,7 +52,8 @@ type ApiNode = {
 };
 type Node = Host & { state: string; isReachable: boolean };
 /**
- * A node with the `report` about its current binary. If `obstacle` is set, it is the reason why the node is skipped.
+ * A node together with `report`, which describes the binary that it currently runs. If the node cannot be upgraded,
+ * `obstacle` gives the reason.
  */
 type Surveyed = Node & { report?: BinaryReport; obstacle?: string };
 
@@ -77,13 +79,13 @@ export async function upgradeCluster(api: ApiClient, flags: UpgradeFlags): Promi
   const calls = createNodeCalls(api);
   try {
     const isLocking = await isAutoLocked(api);
-    const site = { api, calls, program, level, isLocking };
-    const hosts = await survey(site, nodes);
+    const run = { api, calls, program, level, isLocking };
+    const hosts = await survey(run, nodes);
     print(table(["HOST", "ROLE", "SHOAL", ""], planRows(hosts, program)));
-    if (flags.dryRun !== true) await upgradeAll(site, hosts);
-    const left = hosts.filter(({ obstacle }) => obstacle !== undefined);
-    if (left.length === 0 || flags.dryRun === true) return;
-    const names = left.map(({ name }) => name).join(", ");
+    if (flags.dryRun !== true) await upgradeAll(run, hosts);
+    const skipped = hosts.filter(({ obstacle }) => obstacle !== undefined);
+    if (skipped.length === 0 || flags.dryRun === true) return;
+    const names = skipped.map(({ name }) => name).join(", ");
     throw new ClusterError(
       "unavailable",
       `These hosts were not upgraded, for the reasons above: ${names}`,
@@ -112,32 +114,32 @@ async function checkBinaryLocally(
   { bytes }: BinaryFile,
   level: number,
 ): Promise<void> {
-  const refuse = (why: string) => {
+  const reject = (why: string) => {
     throw new ClusterError("invalid-argument", `Cannot upgrade to "${path}": ${why}`);
   };
   const architecture = architectureOf(bytes);
-  if (architecture === undefined) refuse("the file is not a Linux binary for x86-64 or arm64");
+  if (architecture === undefined) reject("the file is not a Linux binary for x86-64 or arm64");
   if (architecture !== ownArchitecture()) return;
   const version = await readBinaryVersion(resolve(path)).catch((error: unknown) => {
-    if (error instanceof ClusterError) return refuse(error.message);
+    if (error instanceof ClusterError) return reject(error.message);
     throw error;
   });
   if (version && version.level < level) {
-    refuse(
+    reject(
       `this shoal version is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
     );
   }
 }
 
 async function clusterLevelOf(api: ApiClient): Promise<number> {
-  const answer = await api.request("/shoal/v1/status");
-  const { level } = (await answer.json()) as { level?: { cluster?: number | null } };
+  const response = await api.request("/shoal/v1/status");
+  const { level } = (await response.json()) as { level?: { cluster?: number | null } };
   return level?.cluster ?? ownVersion().level;
 }
 
 async function isAutoLocked(api: ApiClient): Promise<boolean> {
-  const answer = await api.request("/swarm");
-  const swarm = (await answer.json()) as {
+  const response = await api.request("/swarm");
+  const swarm = (await response.json()) as {
     Spec?: { EncryptionConfig?: { AutoLockManagers?: boolean } };
   };
   return swarm.Spec?.EncryptionConfig?.AutoLockManagers === true;
@@ -145,8 +147,8 @@ async function isAutoLocked(api: ApiClient): Promise<boolean> {
 
 async function listNodes(api: ApiClient): Promise<Node[]> {
   const signal = AbortSignal.timeout(LIST_TIMEOUT_MS);
-  const answer = await api.request("/nodes", { signal });
-  return ((await answer.json()) as ApiNode[]).map((node) => ({
+  const response = await api.request("/nodes", { signal });
+  return ((await response.json()) as ApiNode[]).map((node) => ({
     id: node.ID,
     name: node.Description?.Hostname ?? node.ID,
     role: node.Spec.Role,
@@ -158,12 +160,12 @@ async function listNodes(api: ApiClient): Promise<Node[]> {
 
 function chooseNodes(nodes: Node[], only: readonly string[] | undefined): Node[] {
   if (!only) return nodes;
-  for (const wanted of only) {
-    if (nodes.some(({ id, name }) => id === wanted || name === wanted)) continue;
+  for (const ref of only) {
+    if (nodes.some(({ id, name }) => id === ref || name === ref)) continue;
     const names = nodes.map(({ name }) => name).join(", ");
     throw new ClusterError(
       "not-found",
-      `Host "${wanted}" in --only was not found. The hosts are: ${names}`,
+      `Host "${ref}" in --only was not found. The hosts are: ${names}`,
     );
   }
   return nodes.filter(({ id, name }) => only.includes(id) || only.includes(name));
@@ -175,13 +177,13 @@ async function survey(
 ): Promise<Surveyed[]> {
   const architecture = architectureOf(program.bytes);
   const withoutEngine = await nodesWithoutEngine(api, nodes);
-  const look = async (node: Node): Promise<Surveyed> => {
+  const surveyNode = async (node: Node): Promise<Surveyed> => {
     if (node.state === "down") return { ...node, obstacle: "skipped: the node is down" };
     // Skip a node whose Docker Engine is down: it would never become ready, which would block the remaining hosts.
     if (withoutEngine.has(node.id))
       return { ...node, obstacle: "skipped: its Docker Engine is down" };
     try {
-      const report = await firstReport(calls, node);
+      const report = await fetchBinaryReport(calls, node);
       if (report.architecture === architecture) return { ...node, report };
       const obstacle = `skipped: needs a binary for ${report.architecture}; upgrade it separately with --only`;
       return { ...node, report, obstacle };
@@ -198,7 +200,7 @@ async function survey(
         const whose = tooOld === "leader" ? "the leader's" : "its";
         return {
           ...node,
-          obstacle: `${whose} shoal version is too old for a remote upgrade: ${BY_HAND}`,
+          obstacle: `${whose} shoal version is too old for a remote upgrade: ${MANUAL_UPGRADE_HINT}`,
         };
       }
       if (error instanceof NodeRejectedError || error instanceof ClusterError) {
@@ -208,8 +210,10 @@ async function survey(
     }
   };
   const found: Surveyed[] = [];
-  for (let from = 0; from < nodes.length; from += SURVEYS_AT_ONCE) {
-    found.push(...(await Promise.all(nodes.slice(from, from + SURVEYS_AT_ONCE).map(look))));
+  for (let from = 0; from < nodes.length; from += SURVEY_CONCURRENCY) {
+    found.push(
+      ...(await Promise.all(nodes.slice(from, from + SURVEY_CONCURRENCY).map(surveyNode))),
+    );
   }
   return found;
 }
@@ -228,7 +232,7 @@ async function nodesWithoutEngine(api: ApiClient, nodes: readonly Node[]): Promi
 /**
  * Asks a node which binary it runs. Retries on failure, because the node may just be restarting or changing its role.
  */
-async function firstReport(calls: NodeCalls, { id }: Node): Promise<BinaryReport> {
+async function fetchBinaryReport(calls: NodeCalls, { id }: Node): Promise<BinaryReport> {
   for (let tries = 1; ; tries += 1) {
     try {
       return await calls.report(id);
@@ -239,37 +243,37 @@ async function firstReport(calls: NodeCalls, { id }: Node): Promise<BinaryReport
   }
 }
 
-const isTrying = (report: BinaryReport | undefined) =>
+const isOnProbation = (report: BinaryReport | undefined) =>
   report?.trial !== undefined && report.trial.failure === undefined;
 const isDone = ({ report }: { report?: BinaryReport }, program: BinaryFile) =>
-  report?.sha256 === program.sha256 && !isTrying(report);
+  report?.sha256 === program.sha256 && !isOnProbation(report);
 
 function planRows(hosts: Surveyed[], program: BinaryFile): string[][] {
   let step = 0;
-  const rowOf = (host: Surveyed, what: string) => {
+  const rowOf = (host: Surveyed, text: string) => {
     const { name, role, isLeader, report } = host;
     const version = report ? `${report.version} (${report.commit})` : "";
-    return [name, isLeader ? "leader" : role, version, what];
+    return [name, isLeader ? "leader" : role, version, text];
   };
-  const willBe = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
-  const steps = groupsOf(willBe).flatMap((group) => {
+  const pending = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
+  const steps = groupsOf(pending).flatMap((group) => {
     step += 1;
     return group.map((host) => rowOf(host, `upgrade in step ${step}`));
   });
-  const others = hosts.filter((host) => !willBe.includes(host));
+  const others = hosts.filter((host) => !pending.includes(host));
   return [...steps, ...others.map((host) => rowOf(host, host.obstacle ?? "up to date"))];
 }
 
-async function upgradeAll(site: UpgradeRun, hosts: readonly Surveyed[]): Promise<void> {
-  const { calls, program } = site;
-  const carrier = createUploader(calls, program, {
+async function upgradeAll(run: UpgradeRun, hosts: readonly Surveyed[]): Promise<void> {
+  const { calls, program } = run;
+  const uploader = createUploader(calls, program, {
     sha256: await sha256OfFile(RUNNING_BINARY),
     read: () => readFile(RUNNING_BINARY),
   });
   const todo = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
   for (const group of groupsOf(todo)) {
     const outcomes = await Promise.allSettled(
-      group.map((host) => upgradeHost(site, carrier, host)),
+      group.map((host) => upgradeHost(run, uploader, host)),
     );
     for (const [index, outcome] of outcomes.entries()) {
       if (outcome.status === "fulfilled") continue;
@@ -283,52 +287,52 @@ async function upgradeAll(site: UpgradeRun, hosts: readonly Surveyed[]): Promise
   }
 }
 
-async function upgradeHost(site: UpgradeRun, carrier: Uploader, host: Surveyed): Promise<void> {
-  const { program, level } = site;
+async function upgradeHost(run: UpgradeRun, uploader: Uploader, host: Surveyed): Promise<void> {
+  const { program, level } = run;
   const { id, name, report } = host;
   if (!report) return;
-  let wish: ActivateRequest | undefined;
-  // Skip the upload if the host is already running this binary on probation. This happens after an interrupted `shoal
-  // upgrade`.
-  if (!isTrying(report) || report.trial?.sha256 !== program.sha256) {
-    wish = { ...(await carrier.upload(id, report, progressOf(name))), level };
-    if (host.role === "manager") await waitForSpareQuorum(site, host);
+  let activation: ActivateRequest | undefined;
+  // Skip the upload if the host has already started this binary and is still checking its health. This happens when an
+  // interrupted `shoal upgrade` is run again.
+  if (!isOnProbation(report) || report.trial?.sha256 !== program.sha256) {
+    activation = { ...(await uploader.upload(id, report, createProgressPrinter(name))), level };
+    if (host.role === "manager") await waitForSpareQuorum(run, host);
     print(`${name}: starting the new binary`);
   }
-  if (site.isLocking && host.role === "manager") {
+  if (run.isLocking && host.role === "manager") {
     print(
       `${name}: this manager will be locked after its restart, because autolock is on; run "docker swarm unlock" on it to continue the upgrade`,
     );
   }
-  await activateBinary(site, host, wish);
-  await waitUntilReady(site, host);
+  await activateBinary(run, host, activation);
+  await waitUntilReady(run, host);
   print(`${name}: upgraded`);
 }
 
 /**
- * Activates the new binary and resolves once the host has committed the upgrade. The activation request or its response
- * can be lost on a poor link or during an agent restart, so the request is repeated if the host reports no upgrade in
- * progress.
+ * Tells the host to start the new binary, and resolves once that binary has passed its health check. The request or its
+ * response can be lost on a poor link or during an agent restart. The request is therefore repeated if the host reports
+ * no upgrade in progress.
  * @throws {NodeRejectedError} if the new binary failed.
  */
 async function activateBinary(
   { calls, program }: UpgradeRun,
   host: Surveyed,
-  wish?: ActivateRequest,
+  activation?: ActivateRequest,
 ) {
   let tries = 0;
-  await until(host, "the host did not come back", async () => {
+  await pollUntil(host, "the host did not come back", async () => {
     const report = await calls.report(host.id);
-    if (isTrying(report)) return false;
+    if (isOnProbation(report)) return false;
     if (report.sha256 === program.sha256) return true;
     const { trial } = report;
-    const isNew = isTrying(host.report) || trial?.atMs !== host.report?.trial?.atMs;
+    const isNew = isOnProbation(host.report) || trial?.atMs !== host.report?.trial?.atMs;
     if (trial?.failure !== undefined && isNew) {
       throw new NodeRejectedError(
         `the host rolled back because the new binary failed: ${trial.failure} (see "journalctl -u shoal" on that host)`,
       );
     }
-    if (!wish) {
+    if (!activation) {
       throw new NodeRejectedError(
         "the host still runs the old binary and did not report the result of the upgrade; run this command again",
       );
@@ -342,7 +346,7 @@ async function activateBinary(
     await calls.call(host.id, {
       method: "POST",
       path: "/exchange",
-      body: Buffer.from(JSON.stringify(wish)),
+      body: Buffer.from(JSON.stringify(activation)),
       timeoutMs: ACTIVATE_TIMEOUT_MS,
     });
     return false;
@@ -350,48 +354,52 @@ async function activateBinary(
 }
 
 /** Returns a callback that prints a line when the upload starts and then periodically. */
-function progressOf(name: string): (received: number, total: number) => void {
-  let saidAtMs: number | undefined;
+function createProgressPrinter(name: string): (received: number, total: number) => void {
+  let printedAtMs: number | undefined;
   return (received, total) => {
     if (received === total) return;
     const mb = `${(total / 1e6).toFixed(1)} MB`;
     const percent = Math.floor((received / total) * 100);
-    if (saidAtMs !== undefined && performance.now() - saidAtMs < PROGRESS_MS) return;
-    const isNew = saidAtMs === undefined && received === 0;
+    if (printedAtMs !== undefined && performance.now() - printedAtMs < PROGRESS_MS) return;
+    const isNew = printedAtMs === undefined && received === 0;
     print(isNew ? `${name}: uploading ${mb}` : `${name}: uploaded ${percent}% of ${mb}`);
-    saidAtMs = performance.now();
+    printedAtMs = performance.now();
   };
 }
 
 /**
- * Polls until `isSo` returns true. If the polling keeps failing with the same error, that error is printed once.
- * @throws {ClusterError} `deadline` on timeout, with the last error.
+ * Polls until `isMet` returns true. If polling still fails after REPORT_PROBLEM_AFTER_MS, the error is printed once.
+ * @throws {ClusterError} with code `deadline` on timeout. The message includes the last error.
  */
-async function until(host: Node, what: string, isSo: () => Promise<boolean>): Promise<void> {
+async function pollUntil(host: Node, text: string, isMet: () => Promise<boolean>): Promise<void> {
   const startedMs = performance.now();
-  let trouble: string | undefined;
-  let told: string | undefined;
-  while (performance.now() - startedMs < BACK_WITHIN_MS) {
+  let lastError: string | undefined;
+  let printedError: string | undefined;
+  while (performance.now() - startedMs < RECONNECT_TIMEOUT_MS) {
     try {
-      if (await isSo()) return;
-      trouble = undefined;
+      if (await isMet()) return;
+      lastError = undefined;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      trouble = error.message;
+      lastError = error.message;
     }
-    if (trouble !== undefined && !told && performance.now() - startedMs > REPORT_PROBLEM_AFTER_MS) {
-      told = trouble;
-      print(`${host.name}: still waiting: ${trouble}`);
+    if (
+      lastError !== undefined &&
+      !printedError &&
+      performance.now() - startedMs > REPORT_PROBLEM_AFTER_MS
+    ) {
+      printedError = lastError;
+      print(`${host.name}: still waiting: ${lastError}`);
     }
     await Bun.sleep(POLL_MS);
   }
-  const why = trouble === undefined ? "" : `: ${trouble}`;
-  throw new ClusterError("deadline", `${what} within ${BACK_WITHIN_MS / 60_000} min${why}`);
+  const why = lastError === undefined ? "" : `: ${lastError}`;
+  throw new ClusterError("deadline", `${text} within ${RECONNECT_TIMEOUT_MS / 60_000} min${why}`);
 }
 
 /** Waits until the other managers can keep quorum while this manager restarts. */
 async function waitForSpareQuorum({ api }: UpgradeRun, host: Surveyed): Promise<void> {
-  await until(host, "the other managers did not become reachable", async () => {
+  await pollUntil(host, "the other managers did not become reachable", async () => {
     const managers = (await listNodes(api)).filter(({ role }) => role === "manager");
     const problem = quorumProblem(managers, host.id);
     if (problem !== undefined) throw new ClusterError("unavailable", problem);
@@ -400,7 +408,7 @@ async function waitForSpareQuorum({ api }: UpgradeRun, host: Surveyed): Promise<
 }
 
 async function waitUntilReady({ api }: UpgradeRun, host: Surveyed): Promise<void> {
-  await until(host, "the node did not become ready", async () => {
+  await pollUntil(host, "the node did not become ready", async () => {
     const node = (await listNodes(api)).find(({ id }) => id === host.id);
     return node?.state === "ready" && (host.role === "worker" || node.isReachable);
   });

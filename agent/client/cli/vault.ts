@@ -11,31 +11,32 @@ const POLL_MS = 250;
 const WAIT_MS = 120_000;
 
 /**
- * @throws {ClusterError} if the agent rejects the request, or with code `deadline` if the key rotation does not finish
- * in time.
+ * Starts a rotation of the key that encrypts secrets, and waits for it to finish unless `flags.detach` is set.
+ * @throws {ClusterError} if the agent rejects the request, or with code `deadline` if the rotation does not finish in
+ * time.
  */
 export async function rotateVault(api: ApiClient, flags: { detach?: boolean }): Promise<void> {
   await api.request("/shoal/v1/vault/rotate", { method: "POST" });
   if (flags.detach === true) return;
-  const endsAtMs = performance.now() + WAIT_MS;
+  const deadlineMs = performance.now() + WAIT_MS;
   for (;;) {
-    const answer = await api.request("/shoal/v1/vault");
-    const status = (await answer.json()) as VaultStatus;
+    const response = await api.request("/shoal/v1/vault");
+    const status = (await response.json()) as VaultStatus;
     if (status.nextKeyId === undefined && status.staleCount === 0) {
       process.stdout.write(
         `All secrets are now encrypted with data key ${status.sealingKeyId ?? ""}.\n`,
       );
       return;
     }
-    if (performance.now() > endsAtMs) throw new ClusterError("deadline", unfinished(status));
+    if (performance.now() > deadlineMs) throw new ClusterError("deadline", timeoutMessage(status));
     await Bun.sleep(POLL_MS);
   }
 }
 
-function unfinished({ nextKeyId, lateManagers, staleCount }: VaultStatus): string {
-  const what =
+function timeoutMessage({ nextKeyId, lateManagers, staleCount }: VaultStatus): string {
+  const detail =
     nextKeyId === undefined
       ? `${staleCount} objects are not re-encrypted yet`
       : `managers without the new key: ${lateManagers.join(", ")}`;
-  return `The key rotation did not finish within ${WAIT_MS / 1_000} s and continues in the background: ${what}. Run "shoal vault rotate" again to restart it with a new key`;
+  return `The key rotation did not finish within ${WAIT_MS / 1_000} s and continues in the background: ${detail}. Run "shoal vault rotate" again to restart it with a new key`;
 }

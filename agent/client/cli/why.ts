@@ -22,12 +22,12 @@ export function renderWhy(report: WhyReport, nowMs: number): string {
     blocks.push(
       table(
         ["STARTING", "NODE", "STATE", "SINCE", "MESSAGE"],
-        report.underWay.map((one) => [
-          one.task,
-          one.node,
-          one.state,
-          ago(one.since, nowMs),
-          one.message,
+        report.underWay.map((task) => [
+          task.task,
+          task.node,
+          task.state,
+          ago(task.since, nowMs),
+          task.message,
         ]),
       ),
     );
@@ -36,12 +36,12 @@ export function renderWhy(report: WhyReport, nowMs: number): string {
     blocks.push(
       table(
         ["FAILED", "NODE", "STATE", "WHEN", "ERROR"],
-        report.failures.map((one) => [
-          one.task,
-          one.node,
-          one.state,
-          ago(one.at, nowMs),
-          one.error,
+        report.failures.map((failure) => [
+          failure.task,
+          failure.node,
+          failure.state,
+          ago(failure.at, nowMs),
+          failure.error,
         ]),
       ),
     );

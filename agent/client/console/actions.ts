@@ -8,11 +8,11 @@ import type { Action, StackForm } from "./messages.ts";
 const name = z.string().min(1).max(256);
 /** Maximum length of a Compose file in the console. `shoal stack deploy` accepts longer files. */
 const TEXT_LENGTH_MAX = 1_000_000;
-const wishFields = {
+const stackFormFields = {
   text: z.string().min(1).max(TEXT_LENGTH_MAX),
   env: z.record(z.string(), z.string()),
 };
-const wishSchema = z.object(wishFields) satisfies z.ZodType<StackForm>;
+const stackFormSchema = z.object(stackFormFields) satisfies z.ZodType<StackForm>;
 const actionSchema = z.discriminatedUnion("do", [
   z.object({ do: z.literal("scale"), service: name, replicas: z.number().int().min(0) }),
   z.object({ do: z.literal("restart"), service: name }),
@@ -21,17 +21,23 @@ const actionSchema = z.discriminatedUnion("do", [
   z.object({ do: z.literal("availability"), node: name, to: z.enum(["active", "pause", "drain"]) }),
   z.object({ do: z.literal("role"), node: name, to: z.enum(["manager", "worker"]) }),
   z.object({ do: z.literal("stack"), stack: name, revision: z.number().int().positive() }),
-  z.object({ do: z.literal("deploy"), stack: name, token: name, ...wishFields }),
+  z.object({ do: z.literal("deploy"), stack: name, token: name, ...stackFormFields }),
 ]) satisfies z.ZodType<Action>;
 
-/** Validates the request body of a console action. @throws {ClusterError} `invalid-argument` if it is malformed. */
+/**
+ * Validates the request body of a console action.
+ * @throws {ClusterError} with code `invalid-argument` if the body is malformed.
+ */
 export function parseAction(body: unknown): Action {
   return parse(actionSchema, body);
 }
 
-/** Validates the submitted stack form. @throws {ClusterError} `invalid-argument` if it is malformed. */
+/**
+ * Validates the submitted stack form.
+ * @throws {ClusterError} with code `invalid-argument` if the form is malformed.
+ */
 export function parseStackForm(body: unknown): StackForm {
-  return parse(wishSchema, body);
+  return parse(stackFormSchema, body);
 }
 
 function parse<T>(schema: z.ZodType<T>, body: unknown): T {
@@ -52,7 +58,10 @@ type ServiceSpec = {
 };
 type NodeSpec = { Availability: string; Role: string };
 
-/** @throws {ClusterError} if the cluster rejects the action. */
+/**
+ * Performs an action that the user requested, such as scaling a service or draining a node.
+ * @throws {ClusterError} if the cluster rejects the action.
+ */
 export async function act(api: ClusterApi, action: Action): Promise<void> {
   switch (action.do) {
     case "scale":

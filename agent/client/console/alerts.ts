@@ -27,24 +27,24 @@ export type ClusterSnapshot = {
   cluster: ClusterState | undefined;
 };
 
-/** A running service raises an alert after this many failures within FAILURES_WITHIN_MS. */
-const FAILURES = 3;
+/** A running service raises an alert if this many of its tasks fail within FAILURES_WITHIN_MS. */
+const FAILURES_MIN = 3;
 const FAILURES_WITHIN_MS = 600_000;
 const RANK: Record<Severity, number> = { bad: 0, warning: 1, good: 2 };
 
-export function alertsOf(seen: ClusterSnapshot, nowMs: number): Alert[] {
-  const byService = Map.groupBy(seen.tasks, (task) => task.serviceId);
-  const silent = unreachableHosts(seen.nodes);
-  const needs = [
-    ...managerAlerts(seen),
-    ...seen.services.flatMap((service) =>
-      serviceAlerts(service, byService.get(service.id) ?? [], silent, nowMs),
+export function alertsOf(snapshot: ClusterSnapshot, nowMs: number): Alert[] {
+  const byService = Map.groupBy(snapshot.tasks, (task) => task.serviceId);
+  const offlineHosts = unreachableHosts(snapshot.nodes);
+  const alerts = [
+    ...managerAlerts(snapshot),
+    ...snapshot.services.flatMap((service) =>
+      serviceAlerts(service, byService.get(service.id) ?? [], offlineHosts, nowMs),
     ),
-    ...seen.nodes.flatMap((node) => nodeAlerts(node, seen.tasks)),
-    ...capacityAlerts(seen),
+    ...snapshot.nodes.flatMap((node) => nodeAlerts(node, snapshot.tasks)),
+    ...capacityAlerts(snapshot),
   ];
   // The sort is stable, so alerts of the same severity keep the order above.
-  return needs.sort((one, other) => RANK[one.severity] - RANK[other.severity]);
+  return alerts.sort((a, b) => RANK[a.severity] - RANK[b.severity]);
 }
 
 /** Returns how many more managers can fail without losing quorum. Negative if quorum is already lost. */
@@ -54,20 +54,20 @@ export function toleratedFailures({ managers }: ClusterState): number {
 
 function managerAlerts({ cluster, nodes }: ClusterSnapshot): Alert[] {
   if (!cluster) return [];
-  const needs: Alert[] = cluster.troubles.map((why) => ({
+  const alerts: Alert[] = cluster.troubles.map((why) => ({
     id: `trouble ${why}`,
     severity: "bad",
     title: "Manager problem",
     why,
   }));
-  const spares = toleratedFailures(cluster);
+  const tolerated = toleratedFailures(cluster);
   const { managers } = cluster;
   const names = managers
     .filter(({ isReachable }) => !isReachable)
     .map(({ nodeId }) => nodes.find(({ id }) => id === nodeId)?.name ?? nodeId);
-  if (names.length > 0 && spares <= 0) {
-    const isLost = spares < 0;
-    needs.push({
+  if (names.length > 0 && tolerated <= 0) {
+    const isLost = tolerated < 0;
+    alerts.push({
       id: "quorum",
       severity: isLost ? "bad" : "warning",
       title: isLost
@@ -77,7 +77,7 @@ function managerAlerts({ cluster, nodes }: ClusterSnapshot): Alert[] {
       help: "Start the missing managers or promote another node. Running tasks are not affected.",
     });
   }
-  return needs;
+  return alerts;
 }
 
 /** Warns about nearly full disks and memory, which will soon affect every task on the host. */
@@ -142,7 +142,7 @@ function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[]
   }
   if (node.state === "ready" || node.state === "unknown") return [];
   const isDown = node.state === "down";
-  const here = tasks.filter(
+  const taskCount = tasks.filter(
     ({ nodeId, state }) => nodeId === node.id && state === "running",
   ).length;
   return [
@@ -154,54 +154,59 @@ function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[]
       node: node.id,
       help: isDown
         ? `Its tasks are rescheduled where possible. Start the host, or remove it: docker node rm ${node.name}`
-        : `Its ${here} tasks get no requests until the node reconnects or is marked down`,
+        : `Its ${taskCount} tasks get no requests until the node reconnects or is marked down`,
     },
   ];
 }
 
 /**
- * Finds the tasks that should be running but are not confirmed to be running. In the result, `starting` holds such
- * tasks on reachable hosts. `unheard` holds such tasks on unreachable hosts (`silent`), unless they have been replaced.
+ * Finds the tasks that should be running but are not known to be running. Returns them in two lists:
+ * - `starting`: tasks on reachable hosts that are not running yet.
+ * - `unreachable`: tasks on the hosts in `offlineHosts` that have no replacement yet.
  */
-function missingOf(
+function findMissingTasks(
   tasks: readonly OverviewTask[],
-  silent: ReadonlyMap<string, OverviewNode>,
-): { starting: OverviewTask[]; unheard: OverviewTask[] } {
+  offlineHosts: ReadonlyMap<string, OverviewNode>,
+): { starting: OverviewTask[]; unreachable: OverviewTask[] } {
   const wanted = tasks.filter(({ desired }) => desired !== "shutdown" && desired !== "remove");
-  const isUnheard = ({ nodeId = "" }: OverviewTask) => silent.has(nodeId);
-  const heard = wanted.filter((task) => !isUnheard(task));
-  const places = new Set(heard.map(({ name }) => name));
+  const isUnreachable = ({ nodeId = "" }: OverviewTask) => offlineHosts.has(nodeId);
+  const reachable = wanted.filter((task) => !isUnreachable(task));
+  const taskNames = new Set(reachable.map(({ name }) => name));
   return {
-    starting: heard.filter(({ state }) => state !== "running"),
-    unheard: wanted.filter((task) => isUnheard(task) && !places.has(task.name)),
+    starting: reachable.filter(({ state }) => state !== "running"),
+    unreachable: wanted.filter((task) => isUnreachable(task) && !taskNames.has(task.name)),
   };
 }
 
 function serviceAlerts(
   service: OverviewService,
   tasks: readonly OverviewTask[],
-  silent: ReadonlyMap<string, OverviewNode>,
+  offlineHosts: ReadonlyMap<string, OverviewNode>,
   nowMs: number,
 ): Alert[] {
   const { id, name, running, wanted, update } = service;
   const [last] = service.failures;
   const recent = service.failures.filter(({ atMs }) => nowMs - atMs < FAILURES_WITHIN_MS);
-  const about = { id: `service ${id}`, service: id, ...(last ? { failedTask: last.taskId } : {}) };
-  const lastWords = last && `${last.name} on ${last.node || "no node"}: ${last.error}`;
+  const subject = {
+    id: `service ${id}`,
+    service: id,
+    ...(last ? { failedTask: last.taskId } : {}),
+  };
+  const lastFailure = last && `${last.name} on ${last.node || "no node"}: ${last.error}`;
   if (update?.state === "paused" || update?.state === "rollback_paused") {
     return [
       {
-        ...about,
+        ...subject,
         severity: running === 0 && wanted > 0 ? "bad" : "warning",
         title: `The update of ${name} is paused`,
-        why: lastWords ?? update.message,
+        why: lastFailure ?? update.message,
         help: "Roll back, or fix the cause and update again",
       },
     ];
   }
   if (running < wanted) {
-    const { starting, unheard } = missingOf(tasks, silent);
-    const missing = [...starting, ...unheard];
+    const { starting, unreachable } = findMissingTasks(tasks, offlineHosts);
+    const missing = [...starting, ...unreachable];
     const oldest = Math.min(nowMs, ...missing.map(({ sinceMs }) => sinceMs));
     if (recent.length === 0 && nowMs - oldest < STARTING_MS) return [];
     const rank = {
@@ -211,31 +216,31 @@ function serviceAlerts(
           ? `${name} is not running`
           : `${name} has ${running} of ${wanted} tasks running`,
     } as const;
-    const [lost] = unheard;
-    const host = silent.get(lost?.nodeId ?? "");
+    const [lost] = unreachable;
+    const host = offlineHosts.get(lost?.nodeId ?? "");
     if (lost && host && starting.length === 0) {
       const why = `${lost.name} is on ${host.name}, which is ${unreachableState(host)}`;
-      return [{ id: about.id, service: id, node: host.id, ...rank, why }];
+      return [{ id: subject.id, service: id, node: host.id, ...rank, why }];
     }
     const waiting = starting.find(({ state }) => state === "pending" || state === "new");
     return [
       {
-        ...about,
+        ...subject,
         ...rank,
         why:
           waiting && recent.length === 0
             ? waiting.message
-            : (lastWords ?? starting[0]?.message ?? "its tasks are starting"),
+            : (lastFailure ?? starting[0]?.message ?? "its tasks are starting"),
       },
     ];
   }
-  if (recent.length < FAILURES || service.mode.endsWith("job")) return [];
+  if (recent.length < FAILURES_MIN || service.mode.endsWith("job")) return [];
   return [
     {
-      ...about,
+      ...subject,
       severity: "warning",
       title: `${name} is failing repeatedly`,
-      why: lastWords ?? "",
+      why: lastFailure ?? "",
     },
   ];
 }

@@ -23,15 +23,15 @@ export function emptyClusterState(): ClusterCopyState {
   };
 }
 
-export function applyUpdate(known: ClusterCopyState, update: Update): void {
-  take(known.nodes, update.nodes);
-  take(known.services, update.services);
-  take(known.tasks, update.tasks);
-  if (update.cluster) known.cluster = update.cluster;
-  if (update.failure !== undefined) known.failure = update.failure;
+export function applyUpdate(state: ClusterCopyState, update: Update): void {
+  applyChanges(state.nodes, update.nodes);
+  applyChanges(state.services, update.services);
+  applyChanges(state.tasks, update.tasks);
+  if (update.cluster) state.cluster = update.cluster;
+  if (update.failure !== undefined) state.failure = update.failure;
 }
 
-function take<T>(objects: Map<string, T>, changes: Record<string, T | null> = {}): void {
+function applyChanges<T>(objects: Map<string, T>, changes: Record<string, T | null> = {}): void {
   for (const [id, object] of Object.entries(changes)) {
     if (object === null) objects.delete(id);
     else objects.set(id, object);
@@ -53,15 +53,15 @@ export function snapshotOfState({
 }
 
 /** Formats a count with its noun: `1 task`, `3 tasks`. */
-export function count(number: number, one: string): string {
-  return `${number} ${one}${number === 1 ? "" : "s"}`;
+export function count(number: number, noun: string): string {
+  return `${number} ${noun}${number === 1 ? "" : "s"}`;
 }
 
 /** Summarizes the cluster: `30 hosts, 3 services, 7 running tasks`. */
 export function summaryOf({ nodes, services, tasks }: ClusterSnapshot): string {
-  const silent = unreachableHosts(nodes);
+  const offlineHosts = unreachableHosts(nodes);
   const running = tasks.filter(
-    ({ state, nodeId = "" }) => state === "running" && !silent.has(nodeId),
+    ({ state, nodeId = "" }) => state === "running" && !offlineHosts.has(nodeId),
   ).length;
   return [
     count(nodes.length, "host"),

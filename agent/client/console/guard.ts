@@ -73,9 +73,9 @@ export function createGuard(): Guard {
       if (origin === undefined ? !isPlainGet : origin !== `http://${host}`) {
         return c.text("Request denied: it comes from another origin.\n", 403);
       }
-      const shown = c.req.query("token");
-      if (shown !== undefined && isPlainGet && c.req.path === base) {
-        if (token === undefined || !isSame(shown, token)) {
+      const presented = c.req.query("token");
+      if (presented !== undefined && isPlainGet && c.req.path === base) {
+        if (token === undefined || !constantTimeEquals(presented, token)) {
           deleteCookie(c, COOKIE, { path: base });
           return c.text(
             'This link was already used. Press Enter in "shoal ui" for a new link.\n',
@@ -86,7 +86,7 @@ export function createGuard(): Guard {
         setCookie(c, COOKIE, session, { path: base, httpOnly: true, sameSite: "Strict" });
         return c.redirect(base, 303);
       }
-      if (!isSame(getCookie(c, COOKIE) ?? "", session)) {
+      if (!constantTimeEquals(getCookie(c, COOKIE) ?? "", session)) {
         return c.text('Open the link printed by "shoal ui".\n', 401);
       }
       return next();
@@ -95,7 +95,7 @@ export function createGuard(): Guard {
 }
 
 /** Compares two strings in constant time. */
-function isSame(one: string, other: string): boolean {
+function constantTimeEquals(a: string, b: string): boolean {
   const digest = (text: string) => createHash("sha256").update(text).digest();
-  return timingSafeEqual(digest(one), digest(other));
+  return timingSafeEqual(digest(a), digest(b));
 }

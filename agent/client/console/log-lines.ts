@@ -24,11 +24,11 @@ export async function openLog(
   signal: AbortSignal,
 ): Promise<AsyncGenerator<LogLine[]>> {
   const query = `stdout=1&stderr=1&timestamps=1&details=1&tail=${tail}&follow=${follow ? 1 : 0}`;
-  const answer = await api.call(`/${kind}/${encodeURIComponent(id)}/logs?${query}`, { signal });
-  if (!answer.ok || !answer.body) {
-    throw new ClusterError("docker", messageOf(await textOf(answer)) || "No log is available");
+  const response = await api.call(`/${kind}/${encodeURIComponent(id)}/logs?${query}`, { signal });
+  if (!response.ok || !response.body) {
+    throw new ClusterError("docker", messageOf(await textOf(response)) || "No log is available");
   }
-  return logLines(answer.body);
+  return logLines(response.body);
 }
 
 /**
@@ -36,33 +36,40 @@ export async function openLog(
  * frames (moby pkg/stdcopy). Older API versions do not announce the format, so it is detected from the bytes.
  */
 export async function* logLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<LogLine[]> {
-  let held: Buffer = Buffer.alloc(0);
+  let buffered: Buffer = Buffer.alloc(0);
   for await (const bytes of body) {
-    held = Buffer.concat([held, bytes]);
+    buffered = Buffer.concat([buffered, bytes]);
     const lines: LogLine[] = [];
     for (;;) {
-      const piece = nextPiece(held);
-      if (!piece) break;
-      held = held.subarray(piece.end);
-      const text = piece.bytes.toString().replace(/\n$/, "");
-      for (const line of text.split("\n")) lines.push(parseLine(line, piece.isError));
+      const chunk = nextChunk(buffered);
+      if (!chunk) break;
+      buffered = buffered.subarray(chunk.end);
+      const text = chunk.bytes.toString().replace(/\n$/, "");
+      for (const line of text.split("\n")) lines.push(parseLine(line, chunk.isError));
     }
     if (lines.length > 0) yield lines;
   }
-  if (held.length > 0) yield [parseLine(held.toString(), false)];
+  if (buffered.length > 0) yield [parseLine(buffered.toString(), false)];
 }
 
 /**
  * Returns the next frame of a multiplexed log, or the next line of a raw log. Returns undefined if more bytes are
  * needed.
  */
-function nextPiece(held: Buffer): { bytes: Buffer; end: number; isError: boolean } | undefined {
+function nextChunk(buffered: Buffer): { bytes: Buffer; end: number; isError: boolean } | undefined {
   const isFrame =
-    held.length >= FRAME_HEAD_BYTES && (held[0] ?? 0) <= 3 && held[1] === 0 && held[2] === 0;
+    buffered.length >= FRAME_HEAD_BYTES &&
+    (buffered[0] ?? 0) <= 3 &&
+    buffered[1] === 0 &&
+    buffered[2] === 0;
   const start = isFrame ? FRAME_HEAD_BYTES : 0;
-  const end = isFrame ? start + held.readUInt32BE(4) : held.indexOf("\n") + 1;
-  if (end === 0 || held.length < end) return undefined;
-  return { bytes: held.subarray(start, end), end, isError: isFrame && (held[0] ?? 0) >= STDERR };
+  const end = isFrame ? start + buffered.readUInt32BE(4) : buffered.indexOf("\n") + 1;
+  if (end === 0 || buffered.length < end) return undefined;
+  return {
+    bytes: buffered.subarray(start, end),
+    end,
+    isError: isFrame && (buffered[0] ?? 0) >= STDERR,
+  };
 }
 
 /** Parses a line of the form `2026-12-23T12:00:00.1Z com.docker…=…,… text`. */

@@ -14,7 +14,7 @@ import type {
   OverviewTask,
 } from "../../specs/overview.ts";
 
-/** A manager's state, as seen by the manager that the console is connected to. */
+/** One manager's Raft status, as reported by the manager that the console is connected to. */
 export type ManagerState = { nodeId: string; isLeader: boolean; isReachable: boolean };
 export type ClusterState = {
   managers: ManagerState[];
@@ -46,7 +46,7 @@ export type ManagersResponse = {
 export type NetworkUsage = {
   networks: { id: string; name: string; subnet: string; addresses: number; free: number }[];
   nodes: NodeConnections[];
-  /** The reason why connection counts are unavailable, if they are. */
+  /** The reason why connection counts are unavailable. Absent if they are available. */
   problem?: string;
 };
 

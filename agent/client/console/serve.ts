@@ -20,7 +20,7 @@ import { createWatch } from "./watch.ts";
 
 /** Maximum number of browser tabs that receive live updates. */
 const FOLLOWERS_MAX = 64;
-/** A tab that falls this many updates behind is disconnected, and reloads the full state. */
+/** A tab that has this many unread updates is disconnected. It then reconnects and receives the full state. */
 const UPDATES_WAITING_MAX = 100;
 /** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
@@ -39,7 +39,10 @@ export type Console = {
   stop(): Promise<void>;
 };
 
-/** Starts the console's HTTP server. @throws {ClusterError} `unavailable` if the port is in use. */
+/**
+ * Starts the console's HTTP server.
+ * @throws {ClusterError} with code `unavailable` if the port is in use.
+ */
 export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const { api, isReadOnly } = options;
   const assets = await loadAssets();
@@ -48,7 +51,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   let port = options.port;
   let followerCount = 0;
 
-  const mayChange = () => {
+  const requireWritable = () => {
     if (isReadOnly) {
       throw new ClusterError(
         "forbidden",
@@ -102,8 +105,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   });
   pages.get("/stacks/:name/file", async (c) => c.json(await fileOf(api, c.req.param("name"))));
   pages.post("/stacks/:name/plan", limit, async (c) => {
-    const wish = parseStackForm(await c.req.json().catch(() => undefined));
-    return c.json(await deployPlanOf(api, c.req.param("name"), wish));
+    const form = parseStackForm(await c.req.json().catch(() => undefined));
+    return c.json(await deployPlanOf(api, c.req.param("name"), form));
   });
   pages.get("/journal", async (c) => {
     const query = new URLSearchParams({
@@ -119,14 +122,14 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   });
   pages.get("/logs/:kind{services|tasks}/:id", (c) => sendLog(c, api));
   pages.post("/do", limit, async (c) => {
-    mayChange();
+    requireWritable();
     await act(api, parseAction(await c.req.json().catch(() => undefined)));
     return c.json({});
   });
   pages.get(
     "/shell/:container",
     async (_c, next) => {
-      mayChange();
+      requireWritable();
       await next();
     },
     upgradeWebSocket((c) => shellEvents(api, c.req.param("container") ?? "")),
@@ -152,13 +155,13 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
 
 /** Returns the role of the console's user, so that the page can hide buttons that would be denied. */
 async function accessOf(api: ClusterApi): Promise<Access> {
-  const answer = await api.call("/shoal/v1/access");
-  const text = await textOf(answer);
-  // Older agents lack this route and have only two roles. The HTTP status reveals the role: a viewer gets 403 and an
-  // admin gets 404.
-  if (answer.status === 403) return "look";
-  if (answer.status === 404) return "all";
-  if (!answer.ok) throw new ClusterError("docker", messageOf(text));
+  const response = await api.call("/shoal/v1/access");
+  const text = await textOf(response);
+  // Older agents lack this route and have only two roles. The HTTP status reveals the role: a viewer (`look`) gets 403,
+  // and an admin (`all`) gets 404.
+  if (response.status === 403) return "look";
+  if (response.status === 404) return "all";
+  if (!response.ok) throw new ClusterError("docker", messageOf(text));
   return (JSON.parse(text) as { access: Access }).access;
 }
 
@@ -173,17 +176,21 @@ function listen(port: number, app: Hono) {
       websocket,
     });
   } catch (cause) {
-    const why = reasonOf(cause);
-    throw new ClusterError("unavailable", `Cannot serve the console at 127.0.0.1:${port}: ${why}`, {
-      cause,
-    });
+    const reason = reasonOf(cause);
+    throw new ClusterError(
+      "unavailable",
+      `Cannot serve the console at 127.0.0.1:${port}: ${reason}`,
+      {
+        cause,
+      },
+    );
   }
 }
 
 /** Streams updates as server-sent events. A browser that stops reading is disconnected and then reconnects. */
 function eventStream(
   c: Context,
-  follow: (take: (update: Update) => void) => () => void,
+  follow: (onUpdate: (update: Update) => void) => () => void,
   onEnd: () => void,
 ): Response {
   const encoder = new TextEncoder();
@@ -211,7 +218,7 @@ function eventStream(
   return c.body(body, 200, { "Content-Type": "text/event-stream" });
 }
 
-/** Streams a log as newline-delimited JSON, one array of log lines per line. */
+/** Streams a log as newline-delimited JSON. Each JSON value is an array of log lines. */
 async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
   const { kind = "", id = "" } = c.req.param();
   const tail = Math.min(Number(c.req.query("tail")) || 200, TAIL_MAX);

@@ -1,7 +1,7 @@
 /** Pure functions that rate the health of nodes, services and tasks for the web console and `shoal top`. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
 
-/** `bad`: not working. `warning`: working but degraded. */
+/** A health rating: `bad` means not working, `warning` means working but degraded, and `good` means healthy. */
 export type Severity = "bad" | "warning" | "good";
 
 /** A task may take this long to start before it raises a warning. */
@@ -9,8 +9,8 @@ export const STARTING_MS = 10_000;
 
 /** Returns the down and disconnected nodes, by ID. Tasks on these nodes may still be listed as "running". */
 export function unreachableHosts(nodes: readonly OverviewNode[]): Map<string, OverviewNode> {
-  const silent = nodes.filter(({ state }) => state === "down" || state === "disconnected");
-  return new Map(silent.map((node) => [node.id, node]));
+  const offline = nodes.filter(({ state }) => state === "down" || state === "disconnected");
+  return new Map(offline.map((node) => [node.id, node]));
 }
 
 export function taskSeverity({ state }: Pick<OverviewTask, "state">): Severity {
@@ -33,12 +33,12 @@ export function nodeSeverity(
   nowMs: number,
 ): Severity {
   if (node.state === "down") return "bad";
-  const isOdd = node.state === "disconnected" || node.availability !== "active";
-  const needsLook = (task: OverviewTask) => {
+  const isDegraded = node.state === "disconnected" || node.availability !== "active";
+  const needsAttention = (task: OverviewTask) => {
     const severity = taskSeverity(task);
     return severity === "bad" || (severity === "warning" && nowMs - task.sinceMs >= STARTING_MS);
   };
-  return isOdd || tasks.some(needsLook) ? "warning" : "good";
+  return isDegraded || tasks.some(needsAttention) ? "warning" : "good";
 }
 
 /** Describes a node's state, such as `ready` or `disconnected, drained`. */

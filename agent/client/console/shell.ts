@@ -5,7 +5,7 @@ import type { ClusterApi } from "../api-client.ts";
 
 /** Reading from the container pauses while this many bytes are waiting to be sent to the browser. */
 const WAITING_BYTES_MAX = 1024 * 1024;
-const LOOK_MS = 20;
+const DRAIN_POLL_MS = 20;
 /** Starts bash if the image has it, otherwise sh. */
 const SHELL = ["sh", "-c", "command -v bash >/dev/null 2>&1 && exec bash; exec sh"];
 
@@ -28,7 +28,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
   let execId = "";
   let size: { rows: number; columns: number } | undefined;
   let isClosed = false;
-  const early: Uint8Array[] = [];
+  const pendingInput: Uint8Array[] = [];
 
   const resize = async () => {
     if (execId === "" || !stream || !size) return;
@@ -37,8 +37,8 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
   const end = async () => {
     if (isClosed) return;
     isClosed = true;
-    const answer = (await api.json(`/exec/${execId}/json`)) as { ExitCode?: number | null };
-    page.close(`The shell exited with code ${answer.ExitCode ?? "unknown"}`);
+    const inspection = (await api.json(`/exec/${execId}/json`)) as { ExitCode?: number | null };
+    page.close(`The shell exited with code ${inspection.ExitCode ?? "unknown"}`);
   };
   const fail = (error: unknown) => {
     isClosed = true;
@@ -47,7 +47,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
     page.close(error.message);
   };
   const run = async () => {
-    const made = (await api.json(`/containers/${encodeURIComponent(container)}/exec`, {
+    const created = (await api.json(`/containers/${encodeURIComponent(container)}/exec`, {
       method: "POST",
       body: {
         AttachStdin: true,
@@ -58,14 +58,14 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
         Cmd: SHELL,
       },
     })) as { Id: string };
-    execId = made.Id;
+    execId = created.Id;
     const opened = await api.hijack(`/exec/${execId}/start`, { Detach: false, Tty: true });
     if (isClosed) {
       opened.destroy();
       return;
     }
     stream = opened;
-    for (const bytes of early.splice(0)) opened.write(bytes);
+    for (const bytes of pendingInput.splice(0)) opened.write(bytes);
     opened.on("data", (bytes: Uint8Array) => {
       page.send(bytes);
       if (page.waitingBytes() <= WAITING_BYTES_MAX) return;
@@ -74,7 +74,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
         if (!isClosed && page.waitingBytes() > WAITING_BYTES_MAX) return;
         clearInterval(timer);
         opened.resume();
-      }, LOOK_MS);
+      }, DRAIN_POLL_MS);
     });
     opened.on("error", () => undefined);
     opened.on("close", () => void end().catch(fail));
@@ -87,7 +87,7 @@ export function openShell(api: ClusterApi, container: string, page: Page): Shell
   return {
     input: (bytes) => {
       if (stream) stream.write(bytes);
-      else early.push(bytes);
+      else pendingInput.push(bytes);
     },
     resize: (next) => {
       size = next;

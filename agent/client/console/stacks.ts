@@ -13,10 +13,10 @@ const FIELDS_MAX = 20;
  * @throws {ClusterError} if the request fails.
  */
 export async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevisions> {
-  const answer = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
-  const text = await textOf(answer);
-  if (answer.status === 404) return { revisions: [] };
-  if (!answer.ok) throw new ClusterError("docker", messageOf(text));
+  const response = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
+  const text = await textOf(response);
+  if (response.status === 404) return { revisions: [] };
+  if (!response.ok) throw new ClusterError("docker", messageOf(text));
   const { Revisions } = JSON.parse(text) as StackDetails;
   return {
     revisions: Revisions.map(({ Number: number, At, Repeats }) => ({
@@ -40,11 +40,14 @@ export async function planOf(api: ClusterApi, name: string, revision: number): P
 export async function deployPlanOf(
   api: ClusterApi,
   name: string,
-  wish: StackForm,
+  form: StackForm,
 ): Promise<DeployPlan> {
   const path = `/shoal/v1/stacks/${encodeURIComponent(name)}/plan`;
-  const answer = (await api.json(path, { method: "POST", body: requestOf(wish) })) as PlanResponse;
-  return { lines: linesOf(answer), ...(answer.IsChange ? { token: answer.Token } : {}) };
+  const response = (await api.json(path, {
+    method: "POST",
+    body: requestOf(form),
+  })) as PlanResponse;
+  return { lines: linesOf(response), ...(response.IsChange ? { token: response.Token } : {}) };
 }
 
 /** Returns the Compose file from which a stack was deployed. @throws {ClusterError} if the request fails. */
@@ -70,8 +73,8 @@ function linesOf({ Changes, Warnings }: PlanResponse): string[] {
 }
 
 function arrow(from: unknown, to: unknown): string {
-  const [was, is] = [from, to].map((value) =>
+  const [before, after] = [from, to].map((value) =>
     value === undefined ? "none" : JSON.stringify(value),
   );
-  return `${was} → ${is}`;
+  return `${before} → ${after}`;
 }

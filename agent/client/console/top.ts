@@ -57,39 +57,41 @@ const COLOURS = { bad: "red", warning: "yellow", good: "green" } as const;
 const OTHER_LINES = 6;
 const CELL_WIDTH_MAX = 40;
 
-/** Builds the rows of the current list. `uses` is absent until the hosts have reported their usage. */
+/** Builds the rows of the current list. `usage` is absent until the hosts have reported their usage. */
 export function rowsOf(
   state: TopState,
-  seen: ClusterSnapshot,
+  snapshot: ClusterSnapshot,
   nowMs: number,
-  uses?: UsageIndex,
+  usage?: UsageIndex,
 ): Row[] {
-  const { nodes, services, tasks } = seen;
+  const { nodes, services, tasks } = snapshot;
   /** Returns the CPU and memory cells of a row. As in `docker stats`, 100% means one CPU. */
   const cellsOf = (use: ResourceUsage | undefined) =>
     use ? [percentText(use.cpus), sizeText(use.memoryBytes)] : ["", ""];
   const nameOf = new Map(nodes.map(({ id, name }) => [id, name]));
   switch (state.list) {
     case "alerts":
-      return alertsOf(seen, nowMs).map(({ severity, title, why, service, node, failedTask }) => ({
-        severity,
-        cells: [title, why],
-        ...(service === undefined ? {} : { service }),
-        ...(node === undefined ? {} : { node }),
-        ...(failedTask === undefined ? {} : { task: failedTask }),
-      }));
+      return alertsOf(snapshot, nowMs).map(
+        ({ severity, title, why, service, node, failedTask }) => ({
+          severity,
+          cells: [title, why],
+          ...(service === undefined ? {} : { service }),
+          ...(node === undefined ? {} : { node }),
+          ...(failedTask === undefined ? {} : { task: failedTask }),
+        }),
+      );
     case "hosts": {
       const byNode = Map.groupBy(tasks, ({ nodeId }) => nodeId);
-      return inOrder(nodes).map((node) => {
-        const here = byNode.get(node.id) ?? [];
+      return sortedByName(nodes).map((node) => {
+        const nodeTasks = byNode.get(node.id) ?? [];
         return {
-          severity: nodeSeverity(node, here, nowMs),
+          severity: nodeSeverity(node, nodeTasks, nowMs),
           cells: [
             node.name,
             stateOf(node),
             node.role,
-            String(here.length),
-            ...hostCells(node, uses?.nodes.get(node.id)),
+            String(nodeTasks.length),
+            ...hostCells(node, usage?.nodes.get(node.id)),
             node.addr,
           ],
           node: node.id,
@@ -97,19 +99,19 @@ export function rowsOf(
       });
     }
     case "services": {
-      const usesOf = new Map<string, ResourceUsage[]>();
+      const usageByService = new Map<string, ResourceUsage[]>();
       for (const { id, serviceId } of tasks) {
-        const use = uses?.tasks.get(id);
-        if (use) usesOf.set(serviceId, [...(usesOf.get(serviceId) ?? []), use]);
+        const use = usage?.tasks.get(id);
+        if (use) usageByService.set(serviceId, [...(usageByService.get(serviceId) ?? []), use]);
       }
-      return inOrder(services).map((service) => {
+      return sortedByName(services).map((service) => {
         const { id, name, running, wanted, image, update } = service;
         return {
           severity: serviceSeverity(service),
           cells: [
             name,
             `${running}/${wanted}`,
-            ...cellsOf(sumOf(usesOf.get(id) ?? [], running)),
+            ...cellsOf(sumOf(usageByService.get(id) ?? [], running)),
             image,
             update?.state ?? "",
           ],
@@ -118,7 +120,7 @@ export function rowsOf(
       });
     }
     case "tasks":
-      return inOrder(tasks)
+      return sortedByName(tasks)
         .filter(({ serviceId, nodeId }) => !state.of || [serviceId, nodeId].includes(state.of.id))
         .map((task) => ({
           severity: taskSeverity(task),
@@ -126,7 +128,7 @@ export function rowsOf(
             task.name,
             task.state,
             nameOf.get(task.nodeId ?? "") ?? "",
-            ...cellsOf(uses?.tasks.get(task.id)),
+            ...cellsOf(usage?.tasks.get(task.id)),
             taskSeverity(task) === "good" ? "" : task.message,
           ],
           service: task.serviceId,
@@ -150,26 +152,27 @@ function hostCells({ cpus, memoryBytes }: OverviewNode, use: NodeUsage | undefin
   return [percentText(cpu), percentText(memory), ...rates];
 }
 
-function inOrder<T extends { name: string }>(objects: readonly T[]): T[] {
-  return objects.toSorted((one, other) =>
-    one.name.localeCompare(other.name, undefined, { numeric: true }),
-  );
+function sortedByName<T extends { name: string }>(objects: readonly T[]): T[] {
+  return objects.toSorted((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
 }
 
 /** Renders exactly one screen, scrolled so that the selected row is visible. */
 export function renderTop(
   state: TopState,
   rows: readonly Row[],
-  seen: ClusterSnapshot,
+  snapshot: ClusterSnapshot,
   { failure, size }: { failure: string; size: Size },
 ): string[] {
-  const room = Math.max(1, size.rows - OTHER_LINES);
-  const first = Math.max(0, Math.min(state.selected - (room >> 1), rows.length - room));
+  const visibleRows = Math.max(1, size.rows - OTHER_LINES);
+  const first = Math.max(
+    0,
+    Math.min(state.selected - (visibleRows >> 1), rows.length - visibleRows),
+  );
   const tabs = LISTS.map((list, index) =>
     list === state.list ? styleText("inverse", ` ${index + 1} ${list} `) : ` ${index + 1} ${list} `,
   );
-  const about = state.of && state.list === "tasks" ? `  of ${plainLine(state.of.name)}` : "";
-  const shown = rows.slice(first, first + room);
+  const filterText = state.of && state.list === "tasks" ? `  of ${plainLine(state.of.name)}` : "";
+  const shown = rows.slice(first, first + visibleRows);
   const head = HEADS[state.list];
   const cells = [head, ...shown.map((row) => row.cells.map(plainLine))];
   const widths = head.map((_, column) =>
@@ -180,8 +183,8 @@ export function renderTop(
       .map((cell, column) => (column === row.length - 1 ? cell : pad(cell, widths[column] ?? 0)))
       .join("  ");
   const lines = [
-    `${summaryOf(seen)}${failure === "" ? "" : styleText("red", `  ${plainLine(failure)}`)}`,
-    tabs.join("") + about,
+    `${summaryOf(snapshot)}${failure === "" ? "" : styleText("red", `  ${plainLine(failure)}`)}`,
+    tabs.join("") + filterText,
     "",
     styleText("dim", `  ${lineOf(head)}`),
     ...shown.map((row, index) => {
@@ -189,7 +192,7 @@ export function renderTop(
       const mark = styleText(COLOURS[row.severity], MARKS[row.severity]);
       return `${mark} ${first + index === state.selected ? styleText("inverse", text) : text}`;
     }),
-    ...(rows.length === 0 ? [`  ${emptyText(state.list, seen)}`] : []),
+    ...(rows.length === 0 ? [`  ${emptyText(state.list, snapshot)}`] : []),
   ];
   while (lines.length < size.rows - 1) lines.push("");
   const last = state.question
@@ -204,12 +207,12 @@ function emptyText(list: List, { cluster }: ClusterSnapshot): string {
 }
 
 /** Renders the summary and alerts without colours, for output that is not a terminal. */
-export function renderPlain(seen: ClusterSnapshot, nowMs: number): string {
-  const needs = alertsOf(seen, nowMs).map(
+export function renderPlain(snapshot: ClusterSnapshot, nowMs: number): string {
+  const alerts = alertsOf(snapshot, nowMs).map(
     ({ title, why }) => `${plainLine(title)}: ${plainLine(why)}`,
   );
   return stripVTControlCharacters(
-    [summaryOf(seen), ...(needs.length > 0 ? needs : ["No alerts"])].join("\n"),
+    [summaryOf(snapshot), ...(alerts.length > 0 ? alerts : ["No alerts"])].join("\n"),
   );
 }
 
@@ -232,7 +235,7 @@ export function pressKey(
   state: TopState,
   key: string,
   rows: readonly Row[],
-  seen: ClusterSnapshot,
+  snapshot: ClusterSnapshot,
 ): { state: TopState; effect?: Effect } {
   const idle: TopState = {
     list: state.list,
@@ -255,20 +258,20 @@ export function pressKey(
   if (key === "escape")
     return { state: { list: state.of ? "services" : "alerts", selected: 0, message: "" } };
   const row = rows[state.selected];
-  return row ? pressOn(idle, key, row, seen) : { state: idle };
+  return row ? pressKeyOnRow(idle, key, row, snapshot) : { state: idle };
 }
 
 /** Handles a key that acts on the selected row. */
-function pressOn(
+function pressKeyOnRow(
   idle: TopState,
   key: string,
   row: Row,
-  seen: ClusterSnapshot,
+  snapshot: ClusterSnapshot,
 ): { state: TopState; effect?: Effect } {
   const { service: serviceId, node: nodeId, task, container } = row;
-  const service = seen.services.find(({ id }) => id === serviceId);
-  const node = seen.nodes.find(({ id }) => id === nodeId);
-  const ask = (text: string, action: Action) => ({
+  const service = snapshot.services.find(({ id }) => id === serviceId);
+  const node = snapshot.nodes.find(({ id }) => id === nodeId);
+  const confirm = (text: string, action: Action) => ({
     state: { ...idle, question: { text, action } },
   });
   if (key === "return" && idle.list !== "tasks") {
@@ -287,7 +290,7 @@ function pressOn(
     return { state: { ...idle, message: "That task has no container" } };
   }
   if (key === "r" && service) {
-    return ask(`Restart ${service.name} in a rolling update?`, {
+    return confirm(`Restart ${service.name} in a rolling update?`, {
       do: "restart",
       service: service.id,
     });
@@ -295,7 +298,7 @@ function pressOn(
   if (key === "u" && service) {
     if (!service.canUndo)
       return { state: { ...idle, message: `${service.name} has no earlier spec` } };
-    return ask(`Roll ${service.name} back to its previous spec?`, {
+    return confirm(`Roll ${service.name} back to its previous spec?`, {
       do: "undo",
       service: service.id,
     });
@@ -306,7 +309,7 @@ function pressOn(
       to === "drain"
         ? `Drain ${node.name} and move its tasks to other hosts?`
         : `Activate ${node.name} so that it takes tasks again?`;
-    return ask(text, { do: "availability", node: node.id, to });
+    return confirm(text, { do: "availability", node: node.id, to });
   }
   return { state: idle };
 }

@@ -40,14 +40,14 @@ export function rateText(bytesPerS: number | undefined): string {
 
 /** Returns CPU and memory usage as fractions of the host's capacity. */
 export function sharesOf(
-  use: ResourceUsage,
+  usage: ResourceUsage,
   cpus: number,
   memoryBytes: number,
 ): { cpu: number; memory: number } {
   const part = (of: number, all: number) => (all > 0 ? Math.min(1, of / all) : 0);
   return {
-    cpu: part(use.cpus, cpus),
-    memory: part(use.memoryBytes, use.memoryLimitBytes ?? memoryBytes),
+    cpu: part(usage.cpus, cpus),
+    memory: part(usage.memoryBytes, usage.memoryLimitBytes ?? memoryBytes),
   };
 }
 
@@ -55,11 +55,11 @@ export function sharesOf(
  * Sums the resource usage of a service's `count` tasks. Returns undefined if some tasks have not reported their usage,
  * because a partial sum would be misleading.
  */
-export function sumOf(uses: readonly ResourceUsage[], count: number): ResourceUsage | undefined {
-  if (uses.length === 0 || uses.length < count) return undefined;
+export function sumOf(usages: readonly ResourceUsage[], count: number): ResourceUsage | undefined {
+  if (usages.length === 0 || usages.length < count) return undefined;
   return {
-    cpus: uses.reduce((sum, { cpus }) => sum + cpus, 0),
-    memoryBytes: uses.reduce((sum, { memoryBytes }) => sum + memoryBytes, 0),
+    cpus: usages.reduce((sum, { cpus }) => sum + cpus, 0),
+    memoryBytes: usages.reduce((sum, { memoryBytes }) => sum + memoryBytes, 0),
   };
 }
 
@@ -78,7 +78,11 @@ export function fullHosts(nodes: readonly NodeUsage[]): NonNullable<ClusterState
       memory: memoryLimitBytes > 0 ? memoryBytes / memoryLimitBytes : 0,
     };
     return (["disk", "memory"] as const)
-      .map((what) => ({ nodeId, what, share: Math.floor(shares[what] * 100) / 100 }))
-      .filter(({ what, share }) => share >= FULL[what]);
+      .map((resource) => ({
+        nodeId,
+        what: resource,
+        share: Math.floor(shares[resource] * 100) / 100,
+      }))
+      .filter(({ what: resource, share }) => share >= FULL[resource]);
   });
 }

@@ -7,23 +7,26 @@ import { fullHosts } from "./usage.ts";
 
 const PERIOD_MS = 1_000;
 const RETRY_MS = 2_000;
-/** Interval for checking the hosts' disks and memory, which fill up slowly. */
+/** Interval between checks for nearly full disks and memory on the hosts. It is long because both fill up slowly. */
 const FULL_PERIOD_MS = 30_000;
 const KINDS = ["nodes", "services", "tasks"] as const;
 
 type Known = Record<(typeof KINDS)[number], Map<string, string>>;
 export type Watch = {
-  /** Calls `take` with the full state and then with each change. Returns a function that unsubscribes. */
-  follow(take: (update: Update) => void): () => void;
+  /**
+   * Subscribes to updates: calls `onUpdate` with the full state, and then with each change. Returns a function that
+   * unsubscribes.
+   */
+  follow(onUpdate: (update: Update) => void): () => void;
 };
 
 export function createWatch(api: ClusterApi): Watch {
-  const followers = new Set<(update: Update) => void>();
+  const subscribers = new Set<(update: Update) => void>();
   /** The JSON of each object as it was last sent to the subscribers, used to detect changes. */
   const known: Known = { nodes: new Map(), services: new Map(), tasks: new Map() };
   let cluster = "";
   let failure = "";
-  let tag = "";
+  let etag = "";
   let isRunning = false;
   let full: ClusterState["full"];
   let fullAtMs = Number.NEGATIVE_INFINITY;
@@ -32,7 +35,7 @@ export function createWatch(api: ClusterApi): Watch {
    * Checks for hosts whose disk or memory is nearly full. The check queries every host. It runs in the background, so
    * that a slow host cannot delay the once-per-second poll.
    */
-  const lookForFull = async () => {
+  const checkCapacity = async () => {
     if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
     fullAtMs = performance.now();
     try {
@@ -44,23 +47,24 @@ export function createWatch(api: ClusterApi): Watch {
     }
   };
 
-  const look = async (): Promise<Update> => {
-    const answer = await api.call("/shoal/v1/picture", {
-      headers: tag === "" ? {} : { "if-none-match": tag },
+  const poll = async (): Promise<Update> => {
+    const response = await api.call("/shoal/v1/picture", {
+      headers: etag === "" ? {} : { "if-none-match": etag },
     });
-    const text = await textOf(answer);
-    if (!answer.ok && answer.status !== 304) {
-      throw new ClusterError("docker", messageOf(text) || `status ${answer.status}`);
+    const text = await textOf(response);
+    if (!response.ok && response.status !== 304) {
+      throw new ClusterError("docker", messageOf(text) || `status ${response.status}`);
     }
-    void lookForFull();
+    void checkCapacity();
     const state = {
       ...clusterState(await api.json("/shoal/v1/status")),
       ...(full === undefined || full.length === 0 ? {} : { full }),
     };
-    // changesOf() marks objects as sent. Nothing below may throw, or the subscribers would never receive those objects.
+    // Nothing below this line may throw. changesOf() records the changed objects as already sent, so after an exception
+    // the subscribers would never receive them.
     const update: Update = {};
-    if (answer.ok) {
-      tag = answer.headers.get("etag") ?? "";
+    if (response.ok) {
+      etag = response.headers.get("etag") ?? "";
       Object.assign(update, changesOf(known, JSON.parse(text) as Parts));
     }
     const stateText = JSON.stringify(state);
@@ -69,22 +73,22 @@ export function createWatch(api: ClusterApi): Watch {
     return update;
   };
 
-  const tell = (update: Update) => {
+  const publish = (update: Update) => {
     if (Object.keys(update).length === 0) return;
-    for (const take of followers) take(update);
+    for (const onUpdate of subscribers) onUpdate(update);
   };
 
   const run = async () => {
     isRunning = true;
-    while (followers.size > 0) {
+    while (subscribers.size > 0) {
       let waitMs = PERIOD_MS;
       try {
-        const update = await look();
-        tell(failure === "" ? update : { ...update, failure: "" });
+        const update = await poll();
+        publish(failure === "" ? update : { ...update, failure: "" });
         failure = "";
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        if (error.message !== failure) tell({ failure: error.message });
+        if (error.message !== failure) publish({ failure: error.message });
         failure = error.message;
         waitMs = RETRY_MS;
       }
@@ -94,11 +98,11 @@ export function createWatch(api: ClusterApi): Watch {
   };
 
   return {
-    follow: (take) => {
-      take(everything(known, cluster, failure));
-      followers.add(take);
+    follow: (onUpdate) => {
+      onUpdate(fullUpdate(known, cluster, failure));
+      subscribers.add(onUpdate);
       if (!isRunning) void run();
-      return () => void followers.delete(take);
+      return () => void subscribers.delete(onUpdate);
     },
   };
 }
@@ -108,16 +112,16 @@ export function changesOf(known: Known, parts: Parts): Update {
   const update: Record<string, Record<string, unknown>> = {};
   for (const kind of KINDS) {
     const before = known[kind];
-    const gone = new Set(before.keys());
+    const removed = new Set(before.keys());
     const changes: Record<string, unknown> = {};
     for (const object of parts[kind]) {
       const text = JSON.stringify(object);
-      gone.delete(object.id);
+      removed.delete(object.id);
       if (before.get(object.id) === text) continue;
       before.set(object.id, text);
       changes[object.id] = object;
     }
-    for (const id of gone) {
+    for (const id of removed) {
       before.delete(id);
       changes[id] = null;
     }
@@ -126,7 +130,7 @@ export function changesOf(known: Known, parts: Parts): Update {
   return update;
 }
 
-function everything(known: Known, cluster: string, failure: string): Update {
+function fullUpdate(known: Known, cluster: string, failure: string): Update {
   const all = KINDS.map((kind) => [
     kind,
     Object.fromEntries([...known[kind]].map(([id, text]) => [id, JSON.parse(text) as unknown])),
@@ -152,9 +156,9 @@ type Status = {
   raftError: { message: string } | null;
 };
 
-function clusterState(answer: unknown): ClusterState {
-  // `answer` is the response of GET /shoal/v1/status.
-  const { version, node, raft, raftError } = answer as Status;
+function clusterState(response: unknown): ClusterState {
+  // `response` is the body of GET /shoal/v1/status.
+  const { version, node, raft, raftError } = response as Status;
   const troubles = [node.error, raftError?.message].filter((text) => text !== undefined);
   if (node.disk && node.disk.state !== "ok")
     troubles.push(

@@ -19,8 +19,12 @@ export type NodeCall = {
 };
 
 /**
- * Determines which agent is too old for the request. `here` is the manager that this client is connected to, and `node`
- * is the target node. The error text is matched, because older versions send no error code.
+ * Finds out from an error message which agent is too old for a remote upgrade:
+ * - `here`: the manager that this client is connected to.
+ * - `leader`: the cluster's leader.
+ * - `node`: the node to upgrade.
+ *
+ * It matches the message text, because older versions send no error code.
  */
 function findTooOld(message: string): "here" | "leader" | "node" | undefined {
   const { unknownRoute, streamsUnsupported, routeNotServed, nodeTooOld } = PEER_ERROR_TEXTS;
@@ -62,9 +66,9 @@ type Connection = { request(options: http.RequestOptions): http.ClientRequest; c
 export function createNodeCalls(api: { openConnection(): Connection }): NodeCalls {
   const connections = new Map<string, Connection>();
   const connectionOf = (nodeId: string) => {
-    const found = connections.get(nodeId) ?? api.openConnection();
-    connections.set(nodeId, found);
-    return found;
+    const connection = connections.get(nodeId) ?? api.openConnection();
+    connections.set(nodeId, connection);
+    return connection;
   };
   const call: NodeCalls["call"] = async (nodeId, { method, path = "", body, timeoutMs }) => {
     const { status, text } = await request(connectionOf(nodeId), {
@@ -74,13 +78,13 @@ export function createNodeCalls(api: { openConnection(): Connection }): NodeCall
       body,
       timeoutMs,
     });
-    const answer = parseJson(text);
-    if (status < 300) return answer;
-    const message = messageOf(answer) ?? `status ${status}`;
-    const refusal = new NodeRejectedError(message);
-    if (status === 503 && refusal.tooOld === undefined)
+    const response = parseJson(text);
+    if (status < 300) return response;
+    const message = messageOf(response) ?? `status ${status}`;
+    const rejection = new NodeRejectedError(message);
+    if (status === 503 && rejection.tooOld === undefined)
       throw new ClusterError("unavailable", message);
-    throw refusal;
+    throw rejection;
   };
   return {
     call,
@@ -113,32 +117,34 @@ function request(
   return new Promise((resolve, reject) => {
     const fail = (cause: Error) =>
       reject(new ClusterError("unavailable", cause.message, { cause }));
-    const asked = connection.request(options);
-    asked.on("response", (answer) => {
+    const clientRequest = connection.request(options);
+    clientRequest.on("response", (response) => {
       let text = "";
-      answer.on("data", (bytes: Buffer) => {
+      response.on("data", (bytes: Buffer) => {
         text += bytes.toString();
-        if (text.length > RESPONSE_BYTES_MAX) asked.destroy(new Error("The response is too large"));
+        if (text.length > RESPONSE_BYTES_MAX)
+          clientRequest.destroy(new Error("The response is too large"));
       });
-      answer.on("end", () => {
+      response.on("end", () => {
         clearTimeout(timer);
-        resolve({ status: answer.statusCode ?? 0, text });
+        resolve({ status: response.statusCode ?? 0, text });
       });
-      answer.on("error", fail);
+      response.on("error", fail);
     });
     const timer = setTimeout(
-      () => asked.destroy(new Error(`No response within ${timeoutMs / 1_000} s`)),
+      () => clientRequest.destroy(new Error(`No response within ${timeoutMs / 1_000} s`)),
       timeoutMs,
     );
-    asked.on("error", (error) => {
+    clientRequest.on("error", (error) => {
       clearTimeout(timer);
       fail(error);
     });
-    asked.end(body);
+    clientRequest.end(body);
   });
 }
 
-function messageOf(answer: unknown): string | undefined {
-  if (typeof answer !== "object" || answer === null || !("message" in answer)) return undefined;
-  return String(answer.message).trim();
+function messageOf(response: unknown): string | undefined {
+  if (typeof response !== "object" || response === null || !("message" in response))
+    return undefined;
+  return String(response.message).trim();
 }

@@ -9,9 +9,9 @@ import type { ActivateRequest, BinaryReport } from "../../upgrade/host-upgrade.t
 import { type NodeCalls, NodeRejectedError } from "./node-calls.ts";
 import { makePatch } from "../../upgrade/patch.ts";
 
-const PART_TIMEOUT_MS = 60_000;
+const CHUNK_TIMEOUT_MS = 60_000;
 /** The upload fails after this long without progress. The node keeps the bytes that it has received. */
-const BROKEN_MS_MAX = 15 * 60_000;
+const STALL_TIMEOUT_MS = 15 * 60_000;
 const RETRY_MS = { min: 500, max: 15_000 };
 
 export type BinaryFile = { bytes: Uint8Array; sha256: string };
@@ -20,7 +20,7 @@ type Patch = { id: string; bytes: Uint8Array; base?: string };
 export type Uploader = {
   /**
    * Uploads the binary, and returns the fields needed for the request that activates it.
-   * @throws {ClusterError} `unavailable` if the node stays unreachable for too long.
+   * @throws {ClusterError} with code `unavailable` if the node stays unreachable for too long.
    * @throws {NodeRejectedError} if the node rejects the upload.
    */
   upload(
@@ -31,35 +31,35 @@ export type Uploader = {
 };
 
 /**
- * Creates an uploader for the new binary, `program`. If a node currently runs the binary `known`, it receives only the
- * difference between the two. `known` is read when it is first needed.
+ * Creates an uploader for the new binary. `localBinary` is the binary that this client runs, and is read only when
+ * needed. A node that runs the same binary receives only the difference to the new one.
  */
 export function createUploader(
   calls: NodeCalls,
-  program: BinaryFile,
-  known: { sha256: string; read(): Promise<Uint8Array> },
+  binary: BinaryFile,
+  localBinary: { sha256: string; read(): Promise<Uint8Array> },
 ): Uploader {
   const patches = new Map<string, Promise<Patch>>();
   const patchFor = (base: string): Promise<Patch> => {
-    const isKnown = base === known.sha256;
-    const key = isKnown ? base : "";
-    const made = patches.get(key) ?? prepare(isKnown);
-    patches.set(key, made);
-    return made;
+    const hasBase = base === localBinary.sha256;
+    const key = hasBase ? base : "";
+    const patch = patches.get(key) ?? prepare(hasBase);
+    patches.set(key, patch);
+    return patch;
   };
-  const prepare = async (isKnown: boolean): Promise<Patch> => {
-    const bytes = await makePatch(isKnown ? await known.read() : undefined, program.bytes);
-    return { id: sha256(bytes), bytes, ...(isKnown ? { base: known.sha256 } : {}) };
+  const prepare = async (hasBase: boolean): Promise<Patch> => {
+    const bytes = await makePatch(hasBase ? await localBinary.read() : undefined, binary.bytes);
+    return { id: sha256(bytes), bytes, ...(hasBase ? { base: localBinary.sha256 } : {}) };
   };
 
   const send = async (nodeId: string, { id }: Patch, at: number, body: Uint8Array) => {
-    const answer = await calls.call(nodeId, {
+    const response = await calls.call(nodeId, {
       method: "POST",
       path: `/patches/${id}?at=${at}`,
       body,
-      timeoutMs: PART_TIMEOUT_MS,
+      timeoutMs: CHUNK_TIMEOUT_MS,
     });
-    return receivedOf(answer);
+    return receivedOf(response);
   };
 
   return {
@@ -74,7 +74,7 @@ export function createUploader(
           retryMs: RETRY_MS,
           onProgress: (received) => onProgress(received, bytes.length),
           onInterrupted: ({ error, offset: received, stalledMs }) => {
-            if (stalledMs <= BROKEN_MS_MAX) return;
+            if (stalledMs <= STALL_TIMEOUT_MS) return;
             const percent = Math.floor((received / bytes.length) * 100);
             throw new ClusterError(
               "unavailable",
@@ -85,13 +85,13 @@ export function createUploader(
         },
       );
       const { id, base } = patch;
-      return { id, sha256: program.sha256, ...(base === undefined ? {} : { base }) };
+      return { id, sha256: binary.sha256, ...(base === undefined ? {} : { base }) };
     },
   };
 }
 
-function receivedOf(answer: unknown): number {
-  const received = (answer as { received?: unknown } | undefined)?.received;
+function receivedOf(response: unknown): number {
+  const received = (response as { received?: unknown } | undefined)?.received;
   if (typeof received === "number") return received;
   throw new NodeRejectedError(
     "the node did not report how many bytes of the binary it has received",

@@ -1,15 +1,16 @@
 /**
- * Encodes and decodes the backup file: a cluster's whole state at one applied index.
+ * Encodes and decodes the backup file, which holds a cluster's whole state at one Raft index. The file consists of:
  *
  * 1. A line `shoal-backup <format version>`.
  * 2. A line of JSON (`BackupHeader`), readable without the passphrase.
- * 3. The body: a line of JSON with the data keys (not in format 1), then the snapshot (core/store/sqlite-snapshot.ts).
- *    With a passphrase, the body is encrypted with AES-256-GCM and followed by the tag.
+ * 3. The body: a line of JSON with the keys that decrypt the secrets (absent in format 1), then the snapshot of the
+ *    state (core/store/sqlite-snapshot.ts). With a passphrase, the body is encrypted with AES-256-GCM and followed by
+ *    the authentication tag.
  * 4. The SHA-256 of all preceding bytes.
  *
- * The key is derived with scrypt, and the first two lines are authenticated with the body. The header holds only
- * metadata. The body holds the CA key, the join tokens, all secrets and the keys that decrypt them, so an unencrypted
- * backup allows impersonating any node.
+ * The encryption key is derived from the passphrase with scrypt, and the first two lines are authenticated with the
+ * body. The header holds only metadata. The body holds the CA key, the join tokens, all secrets and the keys that
+ * decrypt them, so an unencrypted backup allows impersonating any node.
  */
 import { createCipheriv, createDecipheriv, createHash, randomBytes, scryptSync } from "node:crypto";
 import { z } from "zod";
@@ -22,7 +23,10 @@ import { type DataKey, dataKeysSchema, openByKeys } from "../../sealing/vault.ts
 
 const MAGIC = FORMAT_MARKERS.backup;
 const FORMAT_VERSION = 2;
-/** The first format that includes the data keys. In format 1 the body is only the snapshot, with plaintext secrets. */
+/**
+ * The first format that includes the keys that decrypt secrets. In format 1, the body is only the snapshot, and its
+ * secrets are not encrypted.
+ */
 const FORMAT_WITH_KEYS = 2;
 const DIGEST_BYTES = 32;
 const TAG_BYTES = 16;
@@ -78,7 +82,7 @@ export function encodeBackup(
 ): Uint8Array<ArrayBuffer> {
   const keys = new TextEncoder().encode(`${JSON.stringify(backup.dataKeys)}\n`);
   if (passphrase === undefined) {
-    return sealed(headBytes({ ...backup.header, encryption: null }), [keys, backup.snapshot]);
+    return withChecksum(headBytes({ ...backup.header, encryption: null }), [keys, backup.snapshot]);
   }
   if (passphrase.length < PASSPHRASE_LENGTH_MIN) {
     throw new ClusterError(
@@ -99,7 +103,7 @@ export function encodeBackup(
   const cipher = createCipheriv("aes-256-gcm", deriveKey(passphrase, salt, SCRYPT), nonce);
   cipher.setAAD(head);
   const body = [cipher.update(keys), cipher.update(backup.snapshot), cipher.final()];
-  return sealed(head, [...body, cipher.getAuthTag()]);
+  return withChecksum(head, [...body, cipher.getAuthTag()]);
 }
 
 /**
@@ -107,7 +111,7 @@ export function encodeBackup(
  * @throws {ClusterError} with code `invalid-argument` or `failed-precondition` if the backup is unusable.
  */
 export function readBackupHeader(data: Uint8Array): BackupHeader {
-  return split(data).header;
+  return splitFile(data).header;
 }
 
 /**
@@ -117,7 +121,7 @@ export function readBackupHeader(data: Uint8Array): BackupHeader {
  * @throws {ClusterError} with code `failed-precondition` if the file has a newer format.
  */
 export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
-  const { header, head, body, format } = split(data);
+  const { header, head, body, format } = splitFile(data);
   const plain = header.encryption ? decrypt(header.encryption, head, body, passphrase) : body;
   const { dataKeys, snapshot } = splitBody(plain, format);
   let index: number;
@@ -125,10 +129,12 @@ export function decodeBackup(data: Uint8Array, passphrase?: string): Backup {
     ({ index } = decodeSnapshot(snapshot));
   } catch (cause) {
     if (!(cause instanceof ClusterError)) throw cause;
-    throw damaged(cause.message, cause);
+    throw corruptBackupError(cause.message, cause);
   }
   if (index !== header.index)
-    throw damaged(`its header has index ${header.index}, but its snapshot has index ${index}`);
+    throw corruptBackupError(
+      `its header has index ${header.index}, but its snapshot has index ${index}`,
+    );
   return { header, snapshot, dataKeys };
 }
 
@@ -152,9 +158,9 @@ function splitBody(body: Uint8Array, format: number): Omit<Backup, "header"> {
   if (format < FORMAT_WITH_KEYS) return { dataKeys: [], snapshot: body };
   const end = body.indexOf(0x0a);
   const line = new TextDecoder().decode(body.subarray(0, Math.max(0, end)));
-  const dataKeys = dataKeysSchema.safeParse(parsed(line));
+  const dataKeys = dataKeysSchema.safeParse(parseJson(line));
   if (end < 0 || !dataKeys.success)
-    throw damaged("the encryption keys for secrets that it contains are unreadable");
+    throw corruptBackupError("the encryption keys for secrets that it contains are unreadable");
   return { dataKeys: dataKeys.data, snapshot: body.subarray(end + 1) };
 }
 
@@ -162,7 +168,7 @@ function headBytes(header: BackupHeader): Uint8Array {
   return new TextEncoder().encode(`${MAGIC}${FORMAT_VERSION}\n${JSON.stringify(header)}\n`);
 }
 
-function sealed(head: Uint8Array, body: Uint8Array[]): Uint8Array<ArrayBuffer> {
+function withChecksum(head: Uint8Array, body: Uint8Array[]): Uint8Array<ArrayBuffer> {
   const parts = [head, ...body];
   const hash = createHash("sha256");
   for (const part of parts) hash.update(part);
@@ -176,7 +182,7 @@ function sealed(head: Uint8Array, body: Uint8Array[]): Uint8Array<ArrayBuffer> {
   return whole;
 }
 
-function split(data: Uint8Array) {
+function splitFile(data: Uint8Array) {
   const [magic, afterMagic] = lineAt(data, 0);
   if (magic === undefined || !magic.startsWith(MAGIC)) {
     throw new ClusterError(
@@ -196,11 +202,11 @@ function split(data: Uint8Array) {
     .update(data.subarray(0, Math.max(0, end)))
     .digest();
   if (end < afterMagic || !digest.equals(data.subarray(end))) {
-    throw damaged("its checksum does not match, so it was modified or truncated");
+    throw corruptBackupError("its checksum does not match, so it was modified or truncated");
   }
   const [line, afterHead] = lineAt(data, afterMagic);
-  const header = headerSchema.safeParse(parsed(line));
-  if (!header.success || !(format >= 1)) throw damaged("its header cannot be read");
+  const header = headerSchema.safeParse(parseJson(line));
+  if (!header.success || !(format >= 1)) throw corruptBackupError("its header cannot be read");
   return {
     header: header.data,
     head: data.subarray(0, afterHead),
@@ -215,7 +221,7 @@ function lineAt(data: Uint8Array, from: number): [text: string | undefined, next
   return [new TextDecoder().decode(data.subarray(from, from + end)), from + end + 1];
 }
 
-function parsed(text: string | undefined): unknown {
+function parseJson(text: string | undefined): unknown {
   try {
     return JSON.parse(text ?? "");
   } catch (error) {
@@ -238,11 +244,12 @@ function decrypt(
   }
   const { N, r, p } = encryption;
   if (128 * N * r * p > SCRYPT_BYTES_MAX)
-    throw damaged("its key derivation would need too much memory");
+    throw corruptBackupError("its key derivation would need too much memory");
   const key = deriveKey(passphrase, Buffer.from(encryption.salt, "base64"), { N, r, p });
   const nonce = Buffer.from(encryption.nonce, "base64");
   const at = body.length - TAG_BYTES;
-  if (nonce.length !== 12 || at < 0) throw damaged("its encryption header does not match its body");
+  if (nonce.length !== 12 || at < 0)
+    throw corruptBackupError("its encryption header does not match its body");
   const decipher = createDecipheriv("aes-256-gcm", key, nonce);
   decipher.setAAD(head);
   decipher.setAuthTag(body.subarray(at));
@@ -265,10 +272,10 @@ function deriveKey(
   return scryptSync(passphrase.normalize("NFC"), salt, KEY_BYTES, { ...cost, maxmem });
 }
 
-function damaged(why: string, cause?: unknown): ClusterError {
+function corruptBackupError(reason: string, cause?: unknown): ClusterError {
   return new ClusterError(
     "invalid-argument",
-    `Cannot read the backup: ${why}; use another copy`,
+    `Cannot read the backup: ${reason}; use another copy`,
     cause === undefined ? {} : { cause },
   );
 }

@@ -40,7 +40,7 @@ import { openByKeys } from "../../sealing/vault.ts";
  * that a cluster makes after its last backup, so object versions are never reused.
  */
 const INDEX_GAP = 1_000_000;
-const SNAPSHOT_PIECE_BYTES = 512 * 1024;
+const SNAPSHOT_CHUNK_BYTES = 512 * 1024;
 const FIRST_TERM = 1;
 
 export type Restored = {
@@ -81,18 +81,19 @@ export async function restoreCluster(input: {
   rows.put("cluster", withKnownKeys(cluster, input.backup));
   const nodes = rows.nodes();
   const managers = nodes.filter((node) => node.role === "manager" || node.spec.Role === "manager");
-  // A node in the backup with this host's address is this machine's former identity. Mark it down, so that its tasks
-  // and address are released.
-  const isHere = (node: NodeObject) => node.dataPathAddr === addresses.dataPath;
+  // If a node in the backup has this host's address, that node is this machine before the restore. Mark it down, so
+  // that its tasks and its address are released.
+  const isThisHost = (node: NodeObject) => node.dataPathAddr === addresses.dataPath;
   for (const node of nodes) {
-    if (managers.includes(node) || isHere(node)) rows.put("node", demoted(node, index, nowMs));
+    if (managers.includes(node) || isThisHost(node)) rows.put("node", demoted(node, index, nowMs));
   }
 
   const nodeId = newId(random);
   const { keyPem, csrPem } = await createKeyAndCsr();
   const { dataKeys } = input.backup;
   const keys = { open: (context: string, text: string) => openByKeys(dataKeys, context, text) };
-  // An external CA is called without a client certificate, because the node has none yet.
+  // If the cluster uses an external CA, the signer calls it without a client certificate, because this node has none
+  // yet.
   const sign = createCertificateSigner({ vault: keys, nowMs: () => nowMs });
   const certificatePem = await sign(cluster, { csrPem, nodeId, role: "manager" });
   rows.put("node", {
@@ -148,13 +149,14 @@ function demoted(node: NodeObject, index: RaftIndex, nowMs: UnixMs): NodeObject 
 }
 
 /**
- * Recreates raft.db from state.db for a sole manager that has lost its log. Returns the last applied index.
+ * Recreates the Raft log (raft.db) from the cluster state (state.db), for a cluster's only manager that has lost its
+ * log. Returns the Raft index of the last change in state.db.
  * @throws {ClusterError} with code `failed-precondition` if state.db has no cluster object, or with another code if the
  * file is corrupt.
  */
 export function writeLogFromState(
   dataDir: string,
-  me: { nodeId: NodeId; addr: string },
+  self: { nodeId: NodeId; addr: string },
   storageKey: Uint8Array,
 ): RaftIndex {
   const form = sealedRows(createRowSealer(storageKey));
@@ -178,14 +180,16 @@ export function writeLogFromState(
   const snapshot = encodeSnapshot(next, bodies);
   writeRestoredLog(
     join(dataDir, "raft"),
-    me.addr,
-    { nodeId: me.nodeId, index: next, snapshot },
+    self.addr,
+    { nodeId: self.nodeId, index: next, snapshot },
     storageKey,
   );
   return index;
 }
 
-/** Replaces `raftDir` with a raft.db that has the snapshot as its base and this node as its only member. */
+/**
+ * Replaces `raftDir` with a new Raft log that starts from the restored snapshot and has this node as its only member.
+ */
 export function writeRestoredLog(
   raftDir: string,
   addr: string,
@@ -194,9 +198,9 @@ export function writeRestoredLog(
 ): void {
   const { nodeId, index, snapshot } = restored;
   rmSync(raftDir, { recursive: true, force: true });
-  const pieces: Uint8Array[] = [];
-  for (let at = 0; at < snapshot.length; at += SNAPSHOT_PIECE_BYTES) {
-    pieces.push(snapshot.subarray(at, at + SNAPSHOT_PIECE_BYTES));
+  const chunks: Uint8Array[] = [];
+  for (let at = 0; at < snapshot.length; at += SNAPSHOT_CHUNK_BYTES) {
+    chunks.push(snapshot.subarray(at, at + SNAPSHOT_CHUNK_BYTES));
   }
   const configuration = configurationOf([{ nodeId, addr, isLearner: false, addedAtIndex: index }]);
   const base = { index, term: FIRST_TERM, configuration };
@@ -212,8 +216,8 @@ export function writeRestoredLog(
         joinedIndex: index,
       },
       snapshot: {
-        meta: { ...base, pieceCount: pieces.length, sizeBytes: snapshot.length },
-        pieces,
+        meta: { ...base, pieceCount: chunks.length, sizeBytes: snapshot.length },
+        pieces: chunks,
       },
       isLogCleared: true,
       base,

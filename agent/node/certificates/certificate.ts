@@ -31,7 +31,9 @@ const RETRY_MS_MAX = 300_000;
  */
 const FOLLOW_RETRY_MS_MIN = 500;
 const FOLLOW_RETRY_MS_MAX = 10_000;
-/** Window over which nodes spread their renewals when the root CA changes. */
+/**
+ * When the root CA changes, each node waits a random time up to this limit, so that the nodes do not all renew at once.
+ */
 const CA_SPREAD_MS = 1_000;
 
 export type CertificateStatus = {
@@ -52,8 +54,8 @@ export type CertificateRenewer = {
   arm(): void;
   disarm(): void;
   /**
-   * Trusts the root CAs listed in `settings`, and renews the certificate if it was not issued by the root that the
-   * cluster now signs with.
+   * Applies the root CAs in `settings` from the leader: the node starts trusting them. It also renews its certificate
+   * if that was not issued by the cluster's current signing CA.
    */
   followCa(settings: NodeSettings): void;
   /** Returns the certificate's expiry and renewal failures, or undefined while the node has no certificate. */
@@ -69,8 +71,8 @@ export type CertificateDeps = {
   /** Saves the new key and certificate, and switches all of the node's components to them. */
   use(next: TlsIdentity, role: NodeRole): void;
   /**
-   * Called once the new certificate is in use. The node must then reconnect, because managers see a node's certificate
-   * only on its connections. They need to see it to track the progress of a root CA rotation.
+   * Called once the new certificate is in use. The node must then reconnect, because the managers learn a node's
+   * certificate only from the TLS handshake. They use it to track the progress of a root CA rotation.
    */
   onChanged(): void;
   exclusive<T>(run: () => Promise<T>): Promise<T>;
@@ -78,23 +80,23 @@ export type CertificateDeps = {
   random: Random;
 };
 
-export function createCertificateRenewer(ports: CertificateDeps): CertificateRenewer {
-  const { log, random } = ports;
+export function createCertificateRenewer(deps: CertificateDeps): CertificateRenewer {
+  const { log, random } = deps;
   let timer: Timer | undefined;
-  let wantedCa: NodeSettings | undefined;
+  let latestSettings: NodeSettings | undefined;
   let failure: string | undefined;
   let failureCount = 0;
   /** The expiry time of the current certificate, cached because every API request reads it. */
-  let shown: { pem: string; notAfterMs: UnixMs } | undefined;
+  let cachedExpiry: { pem: string; notAfterMs: UnixMs } | undefined;
 
   const renew = async () => {
     const { keyPem, csrPem } = await createKeyAndCsr();
     try {
-      const { role, certificatePem, caCertificatePem } = await ports.ask({ csrPem });
+      const { role, certificatePem, caCertificatePem } = await deps.ask({ csrPem });
       const next = { certificatePem, keyPem, caCertificatePem };
       checkNewCertificate(next);
-      ports.use(next, role);
-      ports.onChanged();
+      deps.use(next, role);
+      deps.onChanged();
       log.info({ role }, "Certificate renewed");
       failure = undefined;
       arm();
@@ -108,21 +110,21 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
 
   const arm = () => {
     clearTimeout(timer);
-    const tls = ports.tls();
+    const tls = deps.tls();
     if (!tls) return;
     const { notBeforeMs, notAfterMs } = readCertificate(tls.certificatePem);
     const atMs = renewAtMs({ notBeforeMs, notAfterMs }, random.next());
-    const nowMs = () => clusterTimeMs(ports.tls()?.clock);
+    const nowMs = () => clusterTimeMs(deps.tls()?.clock);
     // If the certificate's start date is in the future, it was issued while a clock was wrong, so renew it immediately.
     const dueInMs = () => (nowMs() < notBeforeMs - CLOCK_TOLERANCE_MS ? 0 : atMs - nowMs());
     const attempt = (failures = 0) => {
-      ports.exclusive(renew).catch((error: unknown) => {
+      deps.exclusive(renew).catch((error: unknown) => {
         const retryMs = backOffMs(failures, RETRY_MS_MIN, RETRY_MS_MAX);
         log.warn(
           { err: String(error), retryMs },
           "Failed to renew this node's certificate; will retry",
         );
-        if (!ports.tls()) return;
+        if (!deps.tls()) return;
         clearTimeout(timer);
         timer = setTimeout(() => attempt(failures + 1), retryMs);
       });
@@ -137,42 +139,43 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
     check();
   };
 
-  const isOfWantedRoot = (tls: TlsIdentity, wanted: NodeSettings) => {
-    const { CertIssuerPublicKey } = tlsInfo(wanted.caCertificatePem, tls.certificatePem);
-    if (wanted.issuerPublicKey !== undefined) return CertIssuerPublicKey === wanted.issuerPublicKey;
+  const isIssuedByCurrentRoot = (tls: TlsIdentity, settings: NodeSettings) => {
+    const { CertIssuerPublicKey } = tlsInfo(settings.caCertificatePem, tls.certificatePem);
+    if (settings.issuerPublicKey !== undefined)
+      return CertIssuerPublicKey === settings.issuerPublicKey;
     const certificate = new X509Certificate(tls.certificatePem);
-    return decodeCertificates(wanted.caCertificatePem).some((root) =>
+    return decodeCertificates(settings.caCertificatePem).some((root) =>
       certificate.verify(new X509Certificate(root).publicKey),
     );
   };
-  const hasCa = (tls: TlsIdentity, wanted: NodeSettings) =>
-    wanted.caCertificatePem === tls.caCertificatePem && isOfWantedRoot(tls, wanted);
-  const isDue = (settings: NodeSettings) => {
-    const tls = ports.tls();
-    return tls !== undefined && wantedCa === settings && !hasCa(tls, settings);
+  const hasCa = (tls: TlsIdentity, settings: NodeSettings) =>
+    settings.caCertificatePem === tls.caCertificatePem && isIssuedByCurrentRoot(tls, settings);
+  const needsCaUpdate = (settings: NodeSettings) => {
+    const tls = deps.tls();
+    return tls !== undefined && latestSettings === settings && !hasCa(tls, settings);
   };
   /**
    * Switches to the root CAs in `settings`. They need no separate verification, because they came from the leader over
    * an authenticated connection.
    */
-  const follow = async (settings: NodeSettings) => {
-    const tls = ports.tls();
-    if (!tls || !isDue(settings)) return;
-    if (isOfWantedRoot(tls, settings)) {
+  const applyCaSettings = async (settings: NodeSettings) => {
+    const tls = deps.tls();
+    if (!tls || !needsCaUpdate(settings)) return;
+    if (isIssuedByCurrentRoot(tls, settings)) {
       const { role } = readCertificate(tls.certificatePem);
-      ports.use({ ...tls, caCertificatePem: settings.caCertificatePem }, role);
-      ports.onChanged();
+      deps.use({ ...tls, caCertificatePem: settings.caCertificatePem }, role);
+      deps.onChanged();
       log.info("Updated this node's trusted root CA certificates");
     } else {
       await renew();
     }
   };
   const followCa = (settings: NodeSettings) => {
-    wantedCa = settings;
-    if (!isDue(settings)) return;
+    latestSettings = settings;
+    if (!needsCaUpdate(settings)) return;
     const attempt = (failures = 0) => {
-      ports
-        .exclusive(() => follow(settings))
+      deps
+        .exclusive(() => applyCaSettings(settings))
         .catch((error: unknown) => {
           const retryMs = backOffMs(failures, FOLLOW_RETRY_MS_MIN, FOLLOW_RETRY_MS_MAX);
           log.warn(
@@ -180,7 +183,7 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
             "Failed to switch to the new root CA; will retry",
           );
           setTimeout(() => {
-            if (isDue(settings)) attempt(failures + 1);
+            if (needsCaUpdate(settings)) attempt(failures + 1);
           }, retryMs);
         });
     };
@@ -193,14 +196,14 @@ export function createCertificateRenewer(ports: CertificateDeps): CertificateRen
     disarm: () => clearTimeout(timer),
     followCa,
     status: () => {
-      const tls = ports.tls();
+      const tls = deps.tls();
       if (!tls) return undefined;
-      if (shown?.pem !== tls.certificatePem) {
+      if (cachedExpiry?.pem !== tls.certificatePem) {
         const { notAfterMs } = readCertificate(tls.certificatePem);
-        shown = { pem: tls.certificatePem, notAfterMs };
+        cachedExpiry = { pem: tls.certificatePem, notAfterMs };
       }
       return {
-        notAfterMs: shown.notAfterMs,
+        notAfterMs: cachedExpiry.notAfterMs,
         failureCount,
         ...(failure === undefined ? {} : { failure }),
       };

@@ -2,13 +2,13 @@
  * Estimates the cluster's time on a host whose clock may be wrong. The estimate is used to validate and renew
  * certificates and, on managers, to run cron jobs. The system clock is never changed.
  *
- * 1. The estimate starts from the host's clock, or from the last time stored on disk if that is later.
- * 2. A worker adopts its manager's time, and a manager adopts the time of the majority of managers. The estimate never
- *    moves back before the stored time, unless a timestamp signed by the cluster's CA confirms it
- *    (net/rpc/ask-time.ts).
- * 3. A manager whose certificate appears expired is trusted only after such a signed timestamp has corrected the
- *    estimate.
- * 4. When the host's clock jumps, the estimate ignores the jump until the managers have been asked again.
+ * 1. The estimate starts from the host's clock. If the last time saved on disk is later, it starts from that time.
+ * 2. A worker adopts its manager's time, and a manager adopts the time of the majority of managers.
+ * 3. The estimate does not go back before the time saved on disk. The only exception is a timestamp signed by the
+ *    cluster's CA (net/rpc/ask-time.ts).
+ * 4. If a manager's certificate appears expired, this node first requests such a signed timestamp. It connects only if
+ *    the timestamp corrects the estimate.
+ * 5. When the host's clock jumps, the estimate ignores the jump until the managers have been asked again.
  */
 import { join } from "node:path";
 import { backOffMs } from "../../../core/back-off.ts";
@@ -39,24 +39,26 @@ const CHECK_PERIOD_MS = 10_000;
  * The clock counts as having jumped if it shifts by at least this much between two checks. Gradual NTP adjustments are
  * smaller.
  */
-const SET_MS_MIN = 5_000;
+const JUMP_MS_MIN = 5_000;
 const PERSIST_PERIOD_MS = 3_600_000;
 const AGREE_PAUSE_MS_MIN = 60_000;
 const AGREE_PAUSE_MS_MAX = 3_600_000;
 const AGREE_TIMEOUT_MS = 5_000;
 /** Maximum number of managers asked for the time. */
-const ASKED_MAX = 8;
+const QUERIED_MANAGERS_MAX = 8;
 
 export type NodeClock = {
   /** Returns the known offset of the host's clock, or undefined if it is correct. */
   error(): ClockError | undefined;
   /** Returns the estimated cluster time. */
   nowMs(): UnixMs;
-  /** Returns the estimated time if another node has confirmed it, and otherwise the last time stored on disk. */
+  /**
+   * Returns the estimated cluster time if another node has confirmed it. Otherwise returns the last time saved on disk.
+   */
   confirmedMs(): UnixMs;
   /**
-   * Resets the estimate of the cluster time. Its lower bound is the time stored on disk, or the certificate's start
-   * date if none is stored. Returns `tls` with the offset of the host's clock attached.
+   * Starts a new estimate of the cluster time. The estimate is never earlier than the last time saved on disk or, if
+   * none was saved, the certificate's start date. Returns a copy of `tls` that includes the offset of the host's clock.
    */
   begin(tls: TlsIdentity): TlsIdentity;
   /**
@@ -75,17 +77,20 @@ export type ClockDeps = {
   otherManagers(): ManagerAddress[] | undefined;
   /** Called when the known offset of the host's clock changes. */
   onChanged(): void;
-  /** Called when a worker's clock has jumped. The worker should reconnect, in order to learn a manager's time. */
+  /**
+   * Called on a worker when its system clock has jumped. The worker should reconnect, because it learns the managers'
+   * time when it connects.
+   */
   onSet(): void;
   log: Logger;
   /** Interval between checks for a jump of the host's clock. @default CHECK_PERIOD_MS */
   checkPeriodMs?: number;
 };
 
-export function createNodeClock(ports: ClockDeps): NodeClock {
-  const { log } = ports;
-  const time = createTimeEstimate(ports);
-  const { nowMs, isAlone, change, believe, keep } = time;
+export function createNodeClock(deps: ClockDeps): NodeClock {
+  const { log } = deps;
+  const time = createTimeEstimate(deps);
+  const { nowMs, isOnlyManager, setOffset, adoptTime, persist } = time;
   const proveOnce = createProver(time, log);
   let agreePauseMs = AGREE_PAUSE_MS_MIN;
   let agreeAtMs = 0;
@@ -105,10 +110,10 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
   const connect = async (options: ConnectOptions): Promise<RpcConnection> => {
     const connection = await dial(options);
     const { peerAheadMs } = connection;
-    if (peerAheadMs === undefined || ports.otherManagers()) return connection;
+    if (peerAheadMs === undefined || deps.otherManagers()) return connection;
     if (connection.peer.role !== "manager") return connection;
-    const toldMs = nowMs() + peerAheadMs;
-    if (toldMs >= time.floorMs() - CLOCK_TOLERANCE_MS) believe(toldMs);
+    const managerTimeMs = nowMs() + peerAheadMs;
+    if (managerTimeMs >= time.floorMs() - CLOCK_TOLERANCE_MS) adoptTime(managerTimeMs);
     else proveOnce(options).catch(crash);
     return connection;
   };
@@ -118,9 +123,9 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
    * `ownAheadMs` is how far its clock is ahead of the estimated cluster time.
    */
   const agree = async (others: ManagerAddress[], ownAheadMs: number) => {
-    const tls = ports.tls();
+    const tls = deps.tls();
     if (!tls) return;
-    const asked = others.slice(0, ASKED_MAX).map(async ({ nodeId, addr }) => {
+    const requests = others.slice(0, QUERIED_MANAGERS_MAX).map(async ({ nodeId, addr }) => {
       try {
         const limits = { timeoutMs: AGREE_TIMEOUT_MS, expectNodeId: nodeId };
         const connection = await dial({ addr, tls, ...limits });
@@ -131,99 +136,102 @@ export function createNodeClock(ports: ClockDeps): NodeClock {
         return undefined;
       }
     });
-    const told = (await Promise.all(asked)).filter((one) => one !== undefined);
+    const offsets = (await Promise.all(requests)).filter((offset) => offset !== undefined);
     // If some managers did not respond, ask again sooner, with exponential back-off.
     agreePauseMs =
-      told.length === asked.length
+      offsets.length === requests.length
         ? AGREE_PAUSE_MS_MAX
         : Math.min(AGREE_PAUSE_MS_MAX, agreePauseMs * 2);
     agreeAtMs = performance.now() + agreePauseMs;
-    const timeMs = nowMs() + agreedAheadMs(ownAheadMs, told);
-    if (told.length > 0 && timeMs >= time.floorMs() - CLOCK_TOLERANCE_MS) believe(timeMs);
+    const timeMs = nowMs() + agreedAheadMs(ownAheadMs, offsets);
+    if (offsets.length > 0 && timeMs >= time.floorMs() - CLOCK_TOLERANCE_MS) adoptTime(timeMs);
   };
 
   let offsetMs = Date.now() - performance.now();
-  const look = async () => {
+  const checkClock = async () => {
     const jumpMs = Date.now() - performance.now() - offsetMs;
     offsetMs += jumpMs;
-    const others = ports.otherManagers();
-    if (Math.abs(jumpMs) >= SET_MS_MIN) await wasSet(jumpMs, others);
+    const others = deps.otherManagers();
+    if (Math.abs(jumpMs) >= JUMP_MS_MIN) await handleJump(jumpMs, others);
     else if (others && others.length > 0 && performance.now() >= agreeAtMs) await agree(others, 0);
-    keep();
+    persist();
   };
-  const wasSet = async (jumpMs: number, others: ManagerAddress[] | undefined) => {
+  const handleJump = async (jumpMs: number, others: ManagerAddress[] | undefined) => {
     log.info({ byMs: Math.round(jumpMs) }, "Detected a jump of this host's system clock");
-    if (!ports.tls()) return;
-    if (isAlone()) time.lowerFloor(Date.now());
-    // Trust the host's clock if this is the only manager, or if no other node has confirmed the time. Even then, never
-    // go back before the last stored time.
-    if (!time.isHeard() || isAlone()) {
-      if (Date.now() >= time.floorMs()) change(0);
-      else change(Date.now() - time.floorMs(), true);
+    if (!deps.tls()) return;
+    if (isOnlyManager()) time.lowerFloor(Date.now());
+    // The host's new clock value is the best information if this is the only manager, or if no other node has confirmed
+    // the time yet. Accept it, unless it is earlier than the last time saved on disk.
+    if (!time.isConfirmed() || isOnlyManager()) {
+      if (Date.now() >= time.floorMs()) setOffset(0);
+      else setOffset(Date.now() - time.floorMs(), true);
       return;
     }
-    change((time.error()?.aheadMs ?? 0) + jumpMs);
+    setOffset((time.error()?.aheadMs ?? 0) + jumpMs);
     if (others) await agree(others, time.error()?.aheadMs ?? 0);
-    else ports.onSet();
+    else deps.onSet();
   };
-  let looking = Promise.resolve();
-  let isLooking = false;
+  let checking = Promise.resolve();
+  let isChecking = false;
   const timer = setInterval(() => {
-    if (isLooking) return;
-    isLooking = true;
-    looking = look().finally(() => {
-      isLooking = false;
+    if (isChecking) return;
+    isChecking = true;
+    checking = checkClock().finally(() => {
+      isChecking = false;
     });
-    looking.catch(crash);
-  }, ports.checkPeriodMs ?? CHECK_PERIOD_MS);
+    checking.catch(crash);
+  }, deps.checkPeriodMs ?? CHECK_PERIOD_MS);
 
   return {
     error: time.error,
     nowMs: () => Math.round(nowMs()),
-    confirmedMs: () => Math.round(time.isHeard() ? nowMs() : time.floorMs()),
+    confirmedMs: () => Math.round(time.isConfirmed() ? nowMs() : time.floorMs()),
     begin: time.begin,
     connect,
     stop: () => {
       clearInterval(timer);
-      keep(true);
+      persist(true);
     },
   };
 }
 
-/** Holds the correction of the host's clock and the last confirmed time, which is stored in `pki/last-time`. */
-function createTimeEstimate(ports: ClockDeps) {
-  const { log } = ports;
-  const path = join(pkiPaths(ports.dataDir).dir, "last-time");
+/**
+ * Holds the estimate of the cluster time: the offset of the host's clock, and the last confirmed time, which is saved
+ * in `pki/last-time`.
+ */
+function createTimeEstimate(deps: ClockDeps) {
+  const { log } = deps;
+  const path = join(pkiPaths(deps.dataDir).dir, "last-time");
   let error: ClockError | undefined;
   /** A lower bound: the real time is known to be no earlier than this. */
   let floorMs = 0;
   /** True if another node has confirmed the time since the estimate was last reset. */
-  let isHeard = false;
-  let keepAtMs = 0;
+  let isConfirmed = false;
+  let persistAtMs = 0;
 
   const nowMs = () => Date.now() - (error?.aheadMs ?? 0);
-  const isAlone = () => ports.otherManagers()?.length === 0;
+  const isOnlyManager = () => deps.otherManagers()?.length === 0;
 
-  const change = (aheadMs: number, isGuess = false) => {
-    const isRight = Math.abs(aheadMs) < CLOCK_TOLERANCE_MS && !isGuess;
-    const next = isRight ? undefined : { aheadMs, ...(isGuess ? { isGuess } : {}) };
+  const setOffset = (aheadMs: number, isGuess = false) => {
+    const isCorrect = Math.abs(aheadMs) < CLOCK_TOLERANCE_MS && !isGuess;
+    const next = isCorrect ? undefined : { aheadMs, ...(isGuess ? { isGuess } : {}) };
     const differsMs = Math.abs((next?.aheadMs ?? 0) - (error?.aheadMs ?? 0));
     if (differsMs < CLOCK_TOLERANCE_MS / 2 && next?.isGuess === error?.isGuess) return;
     error = next;
     if (error) log.warn(describeClock(error));
     else log.info("This host's clock is correct again");
-    ports.onChanged();
+    deps.onChanged();
   };
-  const believe = (timeMs: UnixMs) => {
-    isHeard = true;
-    change(Date.now() - timeMs);
-    keep();
+  const adoptTime = (timeMs: UnixMs) => {
+    isConfirmed = true;
+    setOffset(Date.now() - timeMs);
+    persist();
   };
 
-  const keep = (isLast = false) => {
-    if (!ports.tls() || !(isHeard || isAlone()) || error?.isGuess) return;
-    if (!isLast && performance.now() < keepAtMs) return;
-    keepAtMs = performance.now() + PERSIST_PERIOD_MS;
+  const persist = (isLast = false) => {
+    if (!deps.tls() || !(isConfirmed || isOnlyManager()) || error?.isGuess) return;
+    if (!isLast && performance.now() < persistAtMs) return;
+    persistAtMs = performance.now() + PERSIST_PERIOD_MS;
     floorMs = nowMs();
     try {
       writeAtomically(path, `${new Date(floorMs).toISOString()}\n`, 0o644);
@@ -237,10 +245,10 @@ function createTimeEstimate(ports: ClockDeps) {
   };
 
   const begin = (tls: TlsIdentity): TlsIdentity => {
-    const kept = Date.parse(readText(path)?.trim() ?? "");
-    floorMs = Number.isFinite(kept) ? kept : readCertificate(tls.certificatePem).notBeforeMs;
-    isHeard = false;
-    keepAtMs = 0;
+    const savedMs = Date.parse(readText(path)?.trim() ?? "");
+    floorMs = Number.isFinite(savedMs) ? savedMs : readCertificate(tls.certificatePem).notBeforeMs;
+    isConfirmed = false;
+    persistAtMs = 0;
     const behindMs = floorMs - Date.now();
     error = behindMs > CLOCK_TOLERANCE_MS ? { aheadMs: -behindMs, isGuess: true } : undefined;
     if (error) log.warn(describeClock(error));
@@ -250,22 +258,22 @@ function createTimeEstimate(ports: ClockDeps) {
   return {
     error: () => error,
     floorMs: () => floorMs,
-    isHeard: () => isHeard,
+    isConfirmed: () => isConfirmed,
     nowMs,
-    isAlone,
-    change,
-    believe,
-    keep,
+    isOnlyManager,
+    setOffset,
+    adoptTime,
+    persist,
     begin,
     lowerFloor: (timeMs: UnixMs) => {
       floorMs = Math.min(floorMs, timeMs);
     },
     acceptProof: (fromMs: UnixMs, untilMs: UnixMs) => {
-      // Accept the CA-signed time even if it is earlier than the stored lower bound on the current time. That bound may
-      // have been stored while the clock was wrong.
+      // Accept the time that the CA has signed, even if it is earlier than the time saved on disk (`floorMs`). The
+      // saved time may have been written while the clock was wrong.
       floorMs = fromMs;
-      keepAtMs = 0;
-      believe(untilMs);
+      persistAtMs = 0;
+      adoptTime(untilMs);
     },
   };
 }
@@ -275,7 +283,7 @@ function createTimeEstimate(ports: ClockDeps) {
  * CA. The function sends one request at a time, with back-off.
  */
 function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) {
-  /** Number of consecutive requests that did not change the estimated time. It determines the back-off. */
+  /** Number of consecutive timestamp requests that did not change the estimated time. The back-off grows with it. */
   let unprovenCount = 0;
   let proofAtMs = 0;
   let proving: Promise<boolean> | undefined;
@@ -312,6 +320,6 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
 
 /** Returns a message for logs and `docker info` that says how far off the host's clock is. */
 export function describeClock({ aheadMs, isGuess }: ClockError): string {
-  const of = isGuess ? "the last time recorded on it" : "the cluster's time";
-  return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, compared with ${of}: set it, and keep it synchronized (NTP)`;
+  const reference = isGuess ? "the last time recorded on it" : "the cluster's time";
+  return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, compared with ${reference}: set it, and persist it synchronized (NTP)`;
 }

@@ -25,9 +25,9 @@ const CLUSTER_ID = "trial";
 export async function verifyRootCa(ca: CertificateAuthority): Promise<void> {
   const identity = async (role: NodeRole): Promise<TlsIdentity> => {
     const { keyPem, csrPem } = await createKeyAndCsr();
-    const life = { lifetimeMs: CERTIFICATE_LIFETIME_MS_MIN, nowMs: Date.now() };
-    const holder = { nodeId: `trial-${role}`, role, clusterId: CLUSTER_ID };
-    const certificatePem = await issueCertificate({ ca, csrPem, ...holder, ...life });
+    const validity = { lifetimeMs: CERTIFICATE_LIFETIME_MS_MIN, nowMs: Date.now() };
+    const subject = { nodeId: `trial-${role}`, role, clusterId: CLUSTER_ID };
+    const certificatePem = await issueCertificate({ ca, csrPem, ...subject, ...validity });
     return { certificatePem, keyPem, caCertificatePem: ca.certificatePem };
   };
   try {

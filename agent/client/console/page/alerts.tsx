@@ -10,7 +10,7 @@ import { store } from "./store.ts";
 import { Why } from "./why.tsx";
 
 /** Number of alerts that start expanded. */
-const OPEN = 2;
+const EXPANDED_COUNT = 2;
 const SHOWN = 50;
 const LOG_LINES = 8;
 
@@ -19,10 +19,10 @@ export function currentAlerts(): Alert[] {
 }
 
 export function AlertsPage() {
-  const needs = currentAlerts();
-  const [shown, more] = useFirst(needs, SHOWN);
+  const alerts = currentAlerts();
+  const [shown, more] = useFirst(alerts, SHOWN);
   const summary = summaryOf(snapshotOfState(store));
-  if (needs.length === 0) {
+  if (alerts.length === 0) {
     return (
       <section>
         <h1>No alerts</h1>
@@ -33,11 +33,11 @@ export function AlertsPage() {
   }
   return (
     <section>
-      <h1>{needs.length === 1 ? "1 alert" : `${needs.length} alerts`}</h1>
+      <h1>{alerts.length === 1 ? "1 alert" : `${alerts.length} alerts`}</h1>
       <p class="quiet">{summary}.</p>
       <ol class="needs">
-        {shown.map((need, index) => (
-          <AlertItem key={need.id} need={need} isFirst={index < OPEN} />
+        {shown.map((alert, index) => (
+          <AlertItem key={alert.id} alert={alert} isFirst={index < EXPANDED_COUNT} />
         ))}
       </ol>
       {more}
@@ -60,10 +60,10 @@ function UpdatesInProgress() {
   );
 }
 
-function AlertItem({ need, isFirst }: { need: Alert; isFirst: boolean }) {
+function AlertItem({ alert, isFirst }: { alert: Alert; isFirst: boolean }) {
   const [isOpen, setOpen] = useState(isFirst);
-  const { severity, title, why, service, node, failedTask, help } = need;
-  const known = service === undefined ? undefined : store.services.get(service);
+  const { severity, title, why, service, node, failedTask, help } = alert;
+  const details = service === undefined ? undefined : store.services.get(service);
   return (
     <li class={severity}>
       <button type="button" class="head" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
@@ -78,17 +78,17 @@ function AlertItem({ need, isFirst }: { need: Alert; isFirst: boolean }) {
           {failedTask === undefined ? null : (
             <Log kind="tasks" id={failedTask} tail={LOG_LINES} follow={false} />
           )}
-          {service === undefined ? null : <Why id={service} state={`${known?.running} ${why}`} />}
+          {service === undefined ? null : <Why id={service} state={`${details?.running} ${why}`} />}
           {help === undefined ? null : <p class="fix">{help}</p>}
           <p class="links">
             {service === undefined ? null : <a href={`#service/${service}`}>Service</a>}
             {failedTask === undefined ? null : <a href={`#task/${failedTask}`}>Failed task</a>}
             {node === undefined ? null : <a href={`#host/${node}`}>Host</a>}
-            {known?.canUndo ? (
+            {details?.canUndo ? (
               <ActionButton
                 label="Roll back"
-                sure={`Roll ${known.name} back to its previous spec?`}
-                action={{ do: "undo", service: known.id }}
+                confirmation={`Roll ${details.name} back to its previous spec?`}
+                action={{ do: "undo", service: details.id }}
               />
             ) : null}
           </p>

@@ -17,30 +17,36 @@ export function DeployPage({ name }: { name: string }) {
 }
 
 function Redeploy({ name }: { name: string }) {
-  const { answer, problem } = useResponse<StackFile>(`stacks/${encodeURIComponent(name)}/file`, "");
-  if (!answer) return <p class="quiet">{problem || "Loading the Compose file…"}</p>;
-  return <Deploy name={name} file={answer.text} />;
+  const { response, problem } = useResponse<StackFile>(
+    `stacks/${encodeURIComponent(name)}/file`,
+    "",
+  );
+  if (!response) return <p class="quiet">{problem || "Loading the Compose file…"}</p>;
+  return <Deploy name={name} file={response.text} />;
 }
 
-function Deploy({ name: known, file }: { name: string; file: string }) {
-  const [name, setName] = useState(known);
+function Deploy({ name: existingName, file }: { name: string; file: string }) {
+  const [name, setName] = useState(existingName);
   const [text, setText] = useState(file);
   const [variables, setVariables] = useState("");
   const [plan, setPlan] = useState<DeployPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
   /**
-   * Returns an input handler. Every edit discards the previewed changes, so that the preview always matches the form.
+   * Returns an input handler that passes the field's value to `set`. The handler also discards the preview of the
+   * deployment, which no longer matches the edited form.
    */
-  const change = (set: (value: string) => void) => (event: Event) => {
+  const onEdit = (set: (value: string) => void) => (event: Event) => {
     set((event.target as HTMLTextAreaElement).value);
     setPlan(undefined);
     setProblem("");
   };
-  const wish = (): StackForm => ({ text, env: readVariables(variables) });
-  const look = async () => {
+  const formValues = (): StackForm => ({ text, env: readVariables(variables) });
+  const preview = async () => {
     try {
       const path = `stacks/${encodeURIComponent(name)}/plan`;
-      setPlan((await ask(path, { method: "POST", body: JSON.stringify(wish()) })) as DeployPlan);
+      setPlan(
+        (await ask(path, { method: "POST", body: JSON.stringify(formValues()) })) as DeployPlan,
+      );
       setProblem("");
     } catch (error) {
       setPlan(undefined);
@@ -55,22 +61,22 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
   };
   return (
     <section class="deploy">
-      <h1>{known === "" ? "Deploy a stack" : `Edit stack ${known}`}</h1>
-      {known !== "" && file === "" ? (
+      <h1>{existingName === "" ? "Deploy a stack" : `Edit stack ${existingName}`}</h1>
+      {existingName !== "" && file === "" ? (
         <p>
           This stack was deployed from several files. Use "shoal stack deploy", or enter one file
           that replaces them.
         </p>
       ) : null}
-      {known === "" ? (
+      {existingName === "" ? (
         <label>
           {"Name "}
-          <input value={name} onInput={change(setName)} />
+          <input value={name} onInput={onEdit(setName)} />
         </label>
       ) : null}
       <label>
         Compose file
-        <textarea rows={LINES} spellcheck={false} value={text} onInput={change(setText)} />
+        <textarea rows={LINES} spellcheck={false} value={text} onInput={onEdit(setText)} />
       </label>
       <p>
         <input
@@ -87,7 +93,7 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
           aria-label="Variables, one NAME=value per line"
           placeholder="TAG=1.2"
           value={variables}
-          onInput={change(setVariables)}
+          onInput={onEdit(setVariables)}
         />
       </details>
       {plan ? (
@@ -96,8 +102,8 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
           {plan.token === undefined ? null : (
             <ActionButton
               label="Deploy"
-              sure="Deploy as a new revision?"
-              action={{ do: "deploy", stack: name, token: plan.token, ...wish() }}
+              confirmation="Deploy as a new revision?"
+              action={{ do: "deploy", stack: name, token: plan.token, ...formValues() }}
               onDone={() => {
                 location.hash = `stack/${encodeURIComponent(name)}`;
               }}
@@ -106,7 +112,11 @@ function Deploy({ name: known, file }: { name: string; file: string }) {
         </div>
       ) : (
         <p class="act">
-          <button type="button" disabled={name === "" || text === ""} onClick={() => void look()}>
+          <button
+            type="button"
+            disabled={name === "" || text === ""}
+            onClick={() => void preview()}
+          >
             Preview changes
           </button>
           {problem === "" ? null : (

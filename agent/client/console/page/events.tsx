@@ -12,17 +12,22 @@ import { RollbackButton } from "./stack.tsx";
 import { store } from "./store.ts";
 
 const SHOWN = 100;
-const FEW = 10;
+const SHOWN_PER_OBJECT = 10;
 const OBJECTS_SHOWN = 50;
 const DAY_MS = 86_400_000;
-const AGAIN_MS = 5_000;
-/** The object types whose events appear in the "Changes only" list, whether a user or the managers caused them. */
-const MADE = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
-const LOOKS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
+const RELOAD_MS = 5_000;
+/**
+ * The object types for which the "Changes only" list shows all events. For other types, it shows only the changes that
+ * a user made.
+ */
+const CHANGE_TYPES = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
+const READ_ACCESS_EVENTS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
 
 /**
- * A query for events. `about` names one object, or is empty for all objects. `until` is the end of the time range, and
- * defaults to now. The events are reloaded whenever `state` changes.
+ * A query for the event log.
+ * - `about` is the name or ID of one object, or empty for all objects.
+ * - `until` is the end of the time range, and defaults to now.
+ * - `state` is a cache key: the events are reloaded whenever it changes.
  */
 type EventQuery = { about: string; since: string; until?: number; state: string };
 
@@ -32,21 +37,21 @@ function useEvents({ about, since, until, state }: EventQuery): {
 } {
   const end = until === undefined ? "" : `&until=${until / 1_000}`;
   const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
-  // Also reload on a timer, because `state` does not reveal every new event. For example, a change that is reverted
-  // immediately leaves `state` the same.
-  const turn = useTicks(AGAIN_MS);
-  const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${turn}`);
+  // Also reload on a timer, because not every new event changes the cache key `state`. For example, a change that is
+  // reverted immediately leaves the key the same.
+  const tick = useTicks(RELOAD_MS);
+  const { response, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${tick}`);
   // After an invalid query, show its error instead of the previous query's events.
-  return { entries: problem === "" ? (answer?.entries ?? []) : [], problem };
+  return { entries: problem === "" ? (response?.entries ?? []) : [], problem };
 }
 
 /** Lists events, and reloads them whenever `state` changes. */
-export function Events({ since = "", ...wish }: Omit<EventQuery, "since"> & { since?: string }) {
-  const { about } = wish;
-  const { entries, problem } = useEvents({ since, ...wish });
-  const [shown, more] = useFirst(entries.toReversed(), about === "" ? SHOWN : FEW);
+export function Events({ since = "", ...query }: Omit<EventQuery, "since"> & { since?: string }) {
+  const { about } = query;
+  const { entries, problem } = useEvents({ since, ...query });
+  const [shown, more] = useFirst(entries.toReversed(), about === "" ? SHOWN : SHOWN_PER_OBJECT);
   if (entries.length === 0) {
-    const span = wish.until ? "in that time" : since === "" ? "in the last day" : "since then";
+    const span = query.until ? "in that time" : since === "" ? "in the last day" : "since then";
     return <p class="quiet">{problem || `No events ${span}.`}</p>;
   }
   return (
@@ -59,22 +64,24 @@ export function Events({ since = "", ...wish }: Omit<EventQuery, "since"> & { si
 
 /**
  * Selects a task's events. `slot` lists the names under which the task appears in events, such as `web.2`. `node` is
- * undefined until the task is scheduled.
+ * the task's node, and is undefined until the task is scheduled.
  */
 type TaskEventQuery = { slot: readonly string[]; service: string; node: string | undefined };
 
-/** Lists the events of a task's slot, its service and its node. */
+/** Lists the events of a task, of the earlier tasks with the same name, and of its service and its node. */
 export function TaskEvents({ slot, service, node, state }: TaskEventQuery & { state: string }) {
-  const ofService = useEvents({ about: service, since: "", state });
-  const ofNode = useEvents({ about: node ?? service, since: "", state });
+  const serviceEvents = useEvents({ about: service, since: "", state });
+  const nodeEvents = useEvents({ about: node ?? service, since: "", state });
   const entries = [
-    ...ofService.entries.filter(({ type, name }) => type !== "task" || slot.includes(name)),
-    ...ofNode.entries.filter(({ type }) => type === "node"),
-  ].toSorted((one, other) => other.atMs - one.atMs);
-  const [shown, more] = useFirst(entries, FEW);
+    ...serviceEvents.entries.filter(({ type, name }) => type !== "task" || slot.includes(name)),
+    ...nodeEvents.entries.filter(({ type }) => type === "node"),
+  ].toSorted((a, b) => b.atMs - a.atMs);
+  const [shown, more] = useFirst(entries, SHOWN_PER_OBJECT);
   if (entries.length === 0) {
     return (
-      <p class="quiet">{ofService.problem || ofNode.problem || "No events in the last day."}</p>
+      <p class="quiet">
+        {serviceEvents.problem || nodeEvents.problem || "No events in the last day."}
+      </p>
     );
   }
   return (
@@ -121,12 +128,12 @@ function nameOf({ type, id, name }: Pick<EventLogEntry, "type" | "id" | "name">)
 export function EventsPage({ state }: { state: string }) {
   const [since, setSince] = useState("");
   // Apply the typed time only on blur or Enter, because a half-typed time is wrong or invalid.
-  const take = (event: Event) => setSince((event.target as HTMLInputElement).value);
+  const applySince = (event: Event) => setSince((event.target as HTMLInputElement).value);
   const [isChanges, setChanges] = useState(false);
   const { atMs } = store;
   const dayBefore = atMs === undefined ? "" : String((atMs - DAY_MS) / 1_000);
-  const moment = resolveTimeOfDay(since, new Date()) || dayBefore;
-  const span = { since: moment, ...(atMs === undefined ? {} : { until: atMs }), state };
+  const startTime = resolveTimeOfDay(since, new Date()) || dayBefore;
+  const span = { since: startTime, ...(atMs === undefined ? {} : { until: atMs }), state };
   return (
     <section>
       <h1>Events</h1>
@@ -136,9 +143,9 @@ export function EventsPage({ state }: { state: string }) {
           <input
             size={12}
             placeholder="14:05, or 2h"
-            onBlur={take}
+            onBlur={applySince}
             onKeyDown={(event: KeyboardEvent) => {
-              if (event.key === "Enter") take(event);
+              if (event.key === "Enter") applySince(event);
             }}
           />
         </label>
@@ -156,10 +163,11 @@ export function EventsPage({ state }: { state: string }) {
 function Changes(span: Omit<EventQuery, "about">) {
   const { since, state } = span;
   const { entries, problem } = useEvents({ about: "", ...span });
-  const made = entries.filter(
-    ({ type, by, text }) => MADE.has(type) || (by !== undefined && !LOOKS.has(text)),
+  const changes = entries.filter(
+    ({ type, by, text }) =>
+      CHANGE_TYPES.has(type) || (by !== undefined && !READ_ACCESS_EVENTS.has(text)),
   );
-  const objects = [...Map.groupBy(made, ({ type, name }) => `${type} ${name}`)].toReversed();
+  const objects = [...Map.groupBy(changes, ({ type, name }) => `${type} ${name}`)].toReversed();
   const [shown, more] = useFirst(objects, OBJECTS_SHOWN);
   if (objects.length === 0) return <p class="quiet">{problem || "No changes."}</p>;
   return (
@@ -188,8 +196,8 @@ function Changes(span: Omit<EventQuery, "about">) {
 function ObjectLink({ title, entry }: { title: string; entry: EventLogEntry | undefined }) {
   if (entry?.type === "stack")
     return <a href={`#stack/${encodeURIComponent(entry.name)}`}>{title}</a>;
-  const isThere = entry?.type === "service" && store.services.has(entry.id);
-  return isThere ? <a href={`#service/${entry.id}`}>{title}</a> : title;
+  const exists = entry?.type === "service" && store.services.has(entry.id);
+  return exists ? <a href={`#service/${entry.id}`}>{title}</a> : title;
 }
 
 /** Shows the revision that a stack had at `sinceMs`, with a button to roll back to it. */
@@ -202,14 +210,14 @@ export function EarlierRevision({
   sinceMs: number;
   state: string;
 }) {
-  const { answer } = useResponse<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
-  const revisions = answer?.revisions ?? [];
-  const then = revisions.findLast(({ atMs }) => atMs <= sinceMs);
-  if (!then || then === revisions.at(-1)) return null;
+  const { response } = useResponse<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
+  const revisions = response?.revisions ?? [];
+  const revision = revisions.findLast(({ atMs }) => atMs <= sinceMs);
+  if (!revision || revision === revisions.at(-1)) return null;
   return (
     <p class="links">
-      <span>{`At that time the stack was at revision ${then.number}.`}</span>
-      <RollbackButton name={name} revision={then.number} />
+      <span>{`At that time the stack was at revision ${revision.number}.`}</span>
+      <RollbackButton name={name} revision={revision.number} />
     </p>
   );
 }

@@ -22,9 +22,9 @@ const NAMES: Record<string, string> = {
 
 /** Shows a page as it was at the time `atMs`. `kind` is the page's type, such as `hosts` or `service`. */
 export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
-  const { answer, problem } = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`, "");
-  if (!answer) return <p class="quiet">{problem || "Loading the event log…"}</p>;
-  const { nodes, services, beginMs } = answer;
+  const { response, problem } = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`, "");
+  if (!response) return <p class="quiet">{problem || "Loading the event log…"}</p>;
+  const { nodes, services, beginMs } = response;
   const limit =
     beginMs === undefined || atMs < beginMs
       ? `No data for that time: this manager's event log begins ${beginMs === undefined ? "now" : `at ${timeText(beginMs)}`}.`
@@ -37,7 +37,7 @@ export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs
       return <PastServices title="Services" services={services} />;
     case "stack": {
       const name = decodeURIComponent(id);
-      const own = services.filter((one) => store.services.get(one.id)?.stack === name);
+      const own = services.filter((service) => store.services.get(service.id)?.stack === name);
       return (
         <>
           <PastServices title={`Stack ${name}`} services={own} />
@@ -47,13 +47,13 @@ export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs
     }
     default: {
       const all = kind === "host" ? nodes : services;
-      return <PastOne object={all.find((one) => one.id === id)} id={id} atMs={atMs} />;
+      return <PastObject object={all.find((object) => object.id === id)} id={id} atMs={atMs} />;
     }
   }
 }
 
 function PastHosts({ nodes }: { nodes: readonly HistoricalObject[] }) {
-  const sorted = inOrder(nodes);
+  const sorted = sortedByName(nodes);
   const isSmall = nodes.length > NAMED_MAX;
   return (
     <section>
@@ -82,7 +82,7 @@ function PastHosts({ nodes }: { nodes: readonly HistoricalObject[] }) {
           );
         })}
       </ul>
-      <Unkept what="Task history is not stored. Resource usage is stored for eight hours." />
+      <RetentionNote text="Task history is not stored. Resource usage is stored for eight hours." />
     </section>
   );
 }
@@ -94,15 +94,17 @@ function PastServices({
   title: string;
   services: readonly HistoricalObject[];
 }) {
-  const there = new Set(services.map(({ id }) => id));
-  const made =
-    title === "Services" ? [...store.services.values()].filter(({ id }) => !there.has(id)) : [];
+  const existingIds = new Set(services.map(({ id }) => id));
+  const createdSince =
+    title === "Services"
+      ? [...store.services.values()].filter(({ id }) => !existingIds.has(id))
+      : [];
   return (
     <section>
       <h1>{title}</h1>
       {services.length === 0 ? <p class="quiet">No services existed at that time.</p> : null}
       <ul class="rows">
-        {inOrder(services).map((service) => {
+        {sortedByName(services).map((service) => {
           const { id, name, was, failure } = service;
           return (
             <li key={id}>
@@ -117,15 +119,15 @@ function PastServices({
           );
         })}
       </ul>
-      {made.length === 0 ? null : (
-        <p>{`Created since then: ${made.map(({ name }) => name).join(", ")}.`}</p>
+      {createdSince.length === 0 ? null : (
+        <p>{`Created since then: ${createdSince.map(({ name }) => name).join(", ")}.`}</p>
       )}
-      <Unkept what="Running task counts are not stored. Tasks that failed in the preceding hour are shown." />
+      <RetentionNote text="Running task counts are not stored. Tasks that failed in the preceding hour are shown." />
     </section>
   );
 }
 
-function PastOne({
+function PastObject({
   object,
   id,
   atMs,
@@ -158,7 +160,7 @@ function RollbackButtons({ service: { id, name, was, is } }: { service: Historic
       {image === undefined || valueOf("image", was) === valueOf("image", is ?? {}) ? null : (
         <ActionButton
           label={`Roll back to ${valueOf("image", was)}`}
-          sure={`Update ${name} to the image it had then, using its update settings?`}
+          confirmation={`Update ${name} to the image it had then, using its update settings?`}
           action={{ do: "image", service: id, image }}
           onDone={done}
         />
@@ -166,7 +168,7 @@ function RollbackButtons({ service: { id, name, was, is } }: { service: Historic
       {replicas === undefined || replicas === is?.["replicas"] ? null : (
         <ActionButton
           label={`Scale back to ${count(Number(replicas), "task")}`}
-          sure={`Scale from ${is?.["replicas"] ?? "none"} to ${replicas} tasks?`}
+          confirmation={`Scale from ${is?.["replicas"] ?? "none"} to ${replicas} tasks?`}
           action={{ do: "scale", service: id, replicas: Number(replicas) }}
           onDone={done}
         />
@@ -199,8 +201,8 @@ function valueOf(name: string, facts: HistoricalObject["was"]): string | undefin
 }
 
 /**
- * Describes how the object has changed between the selected time (`was`) and now (`is`), such as `now 5 desired,
- * nginx:2`. Returns an empty string if it is unchanged.
+ * Describes how the object has changed between the selected time (`was`) and now (`is`). An example result is "now 5
+ * desired, nginx:2". Returns an empty string if the object is unchanged.
  */
 function sinceText({ was, is }: HistoricalObject): string {
   if (!is) return "removed since";
@@ -220,12 +222,10 @@ function severityThen({ was }: HistoricalObject): Severity {
   return was["state"] === "ready" && was["availability"] === "active" ? "good" : "warning";
 }
 
-function inOrder(objects: readonly HistoricalObject[]): HistoricalObject[] {
-  return objects.toSorted((one, other) =>
-    one.name.localeCompare(other.name, undefined, { numeric: true }),
-  );
+function sortedByName(objects: readonly HistoricalObject[]): HistoricalObject[] {
+  return objects.toSorted((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
 }
 
-function Unkept({ what }: { what: string }) {
-  return <p class="quiet">{what}</p>;
+function RetentionNote({ text }: { text: string }) {
+  return <p class="quiet">{text}</p>;
 }

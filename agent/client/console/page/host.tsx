@@ -13,12 +13,17 @@ import { UsageCharts, useUsage } from "./usage.tsx";
 const TASKS_SHOWN = 200;
 
 /** Returns the replicated services whose running tasks are all on this host. */
-function onlyHere(tasks: readonly OverviewTask[]): string[] {
+function servicesOnlyOnHost(tasks: readonly OverviewTask[]): string[] {
   const services = new Set(tasks.map((task) => task.serviceId));
   return [...services].flatMap((id) => {
     const service = store.services.get(id);
-    const here = tasks.filter((task) => task.serviceId === id && task.state === "running").length;
-    return service && here > 0 && service.mode === "replicated" && service.running <= here
+    const runningCount = tasks.filter(
+      (task) => task.serviceId === id && task.state === "running",
+    ).length;
+    return service &&
+      runningCount > 0 &&
+      service.mode === "replicated" &&
+      service.running <= runningCount
       ? [service.name]
       : [];
   });
@@ -27,13 +32,16 @@ function onlyHere(tasks: readonly OverviewTask[]): string[] {
 /**
  * Returns the warnings to show before draining a host: tasks with local volumes cannot take their data to another host.
  */
-function dataHere(tasks: readonly OverviewTask[]): string[] {
+function volumeWarnings(tasks: readonly OverviewTask[]): string[] {
   const services = [...new Set(tasks.map(({ serviceId }) => serviceId))].flatMap(
     (id) => store.services.get(id) ?? [],
   );
   const names = (isWaiting: boolean) =>
     services
-      .filter((one) => (one.isStateful === true) === isWaiting && (isWaiting || one.localVolumes))
+      .filter(
+        (service) =>
+          (service.isStateful === true) === isWaiting && (isWaiting || service.localVolumes),
+      )
       .map(({ name, localVolumes = [] }) => [name, ...localVolumes].join(" "))
       .join(", ");
   const [moved, waiting] = [names(false), names(true)];
@@ -57,27 +65,27 @@ function demotionText(id: string): string {
   if (!cluster) return "";
   const managers = cluster.managers.filter(({ nodeId }) => nodeId !== id);
   const left = `${count(managers.length, "manager")} ${managers.length === 1 ? "is" : "are"} left`;
-  const spares = toleratedFailures({ ...cluster, managers });
+  const tolerated = toleratedFailures({ ...cluster, managers });
   if (managers.length === 0) return "This is the only manager. Promote another node first.";
-  if (spares < 0) return `${left}, but too few are reachable: the cluster would lose quorum.`;
-  return spares === 0
+  if (tolerated < 0) return `${left}, but too few are reachable: the cluster would lose quorum.`;
+  return tolerated === 0
     ? `${left}. Losing one more would lose quorum.`
-    : `${left}, of which ${spares} can fail without losing quorum.`;
+    : `${left}, of which ${tolerated} can fail without losing quorum.`;
 }
 
 export function HostPage({ id }: { id: string }) {
-  const found = useUsage("nodes", id);
+  const usage = useUsage("nodes", id);
   const node = store.nodes.get(id);
   const tasks = [...store.tasks.values()].filter(({ nodeId }) => nodeId === id);
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
   if (!node) return <p>This host no longer exists.</p>;
-  const only = onlyHere(tasks);
+  const only = servicesOnlyOnHost(tasks);
   const drain = [
     `${count(tasks.length, "task")} will move to other hosts.`,
     ...(only.length > 0
       ? [`These services run only on this host and will be interrupted: ${only.join(", ")}.`]
       : []),
-    ...dataHere(tasks),
+    ...volumeWarnings(tasks),
   ].join(" ");
   return (
     <section>
@@ -103,36 +111,36 @@ export function HostPage({ id }: { id: string }) {
         {node.availability === "active" ? (
           <ActionButton
             label="Drain"
-            sure={drain}
+            confirmation={drain}
             action={{ do: "availability", node: id, to: "drain" }}
           />
         ) : (
           <ActionButton
             label="Activate"
-            sure="New tasks can be scheduled on this host."
+            confirmation="New tasks can be scheduled on this host."
             action={{ do: "availability", node: id, to: "active" }}
           />
         )}
         {node.role === "worker" ? (
           <ActionButton
             label="Promote to manager"
-            sure="The node gets a Raft vote and a copy of the cluster's state."
+            confirmation="The node gets a Raft vote and a copy of the cluster's state."
             action={{ do: "role", node: id, to: "manager" }}
           />
         ) : (
           <ActionButton
             label="Demote to worker"
-            sure={demotionText(id)}
+            confirmation={demotionText(id)}
             action={{ do: "role", node: id, to: "worker" }}
           />
         )}
       </p>
       <h2>Resource usage</h2>
-      <UsageCharts found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
+      <UsageCharts found={usage} cpus={node.cpus} memoryBytes={node.memoryBytes} />
       <h2>Events</h2>
       <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
       <h2>Tasks</h2>
-      <TaskList tasks={shown} uses={found.answer?.tasks ?? []} isOfHost={true} />
+      <TaskList tasks={shown} uses={usage.response?.tasks ?? []} isOfHost={true} />
       {more}
     </section>
   );

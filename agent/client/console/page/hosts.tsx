@@ -12,7 +12,7 @@ import { store } from "./store.ts";
 /** Above this number of hosts, cells are shown without names. */
 export const NAMED_MAX = 100;
 
-const USE_PERIOD_MS = 5_000;
+const USAGE_PERIOD_MS = 5_000;
 const LEGEND = "A stronger colour means higher CPU or memory usage.";
 /** The number of colour shades that indicate a host's load. */
 const STEPS = 5;
@@ -45,8 +45,8 @@ function Bar({ name, share }: { name: string; share: number | undefined }) {
 
 export function HostsPage() {
   const [label, setLabel] = useState("");
-  const nodes = [...store.nodes.values()].toSorted((one, other) =>
-    one.name.localeCompare(other.name, undefined, { numeric: true }),
+  const nodes = [...store.nodes.values()].toSorted((a, b) =>
+    a.name.localeCompare(b.name, undefined, { numeric: true }),
   );
   const byNode = Map.groupBy(store.tasks.values(), (task) => task.nodeId);
   const labels = [...new Set(nodes.flatMap((node) => Object.keys(node.labels)))].toSorted();
@@ -54,14 +54,13 @@ export function HostsPage() {
   const groups = [
     ...Map.groupBy(nodes, (node) => (label === "" ? "" : (node.labels[label] ?? rest))),
   ].toSorted(
-    ([one], [other]) =>
-      Number(one === rest) - Number(other === rest) ||
-      one.localeCompare(other, undefined, { numeric: true }),
+    ([a], [b]) =>
+      Number(a === rest) - Number(b === rest) || a.localeCompare(b, undefined, { numeric: true }),
   );
   const isSmall = nodes.length > NAMED_MAX;
-  const { answer, problem } = useEvery<ClusterUsage>("use", USE_PERIOD_MS);
+  const { response, problem } = useEvery<ClusterUsage>("use", USAGE_PERIOD_MS);
   // Memoized, because the page is rendered on every cluster change, but usage changes only every few seconds.
-  const loads = useMemo(() => loadsOf(answer?.nodes ?? []), [answer]);
+  const loads = useMemo(() => loadsOf(response?.nodes ?? []), [response]);
   return (
     <section>
       <h1>Hosts</h1>
@@ -92,7 +91,7 @@ export function HostsPage() {
               return (
                 <li key={node.id}>
                   <a
-                    class={`cell ${severity} load${load?.step ?? (answer ? "-unknown" : "")}`}
+                    class={`cell ${severity} load${load?.step ?? (response ? "-unknown" : "")}`}
                     href={`#host/${node.id}`}
                     title={text}
                     aria-label={text}
@@ -105,7 +104,7 @@ export function HostsPage() {
                             ? count(tasks.length, "task")
                             : stateOf(node)}
                         </span>
-                        {answer ? (
+                        {response ? (
                           <>
                             <Bar name="CPU" share={load?.cpu} />
                             <Bar name="Memory" share={load?.memory} />

@@ -12,23 +12,23 @@ const SHOW_MS = 100;
 type LogProps = { kind: "services" | "tasks"; id: string; tail: number; follow: boolean };
 
 /** Reads the log until it ends or `signal` aborts. @throws {Error} with the cluster's error message. */
-async function readLog(wish: LogProps, signal: AbortSignal, take: (lines: LogLine[]) => void) {
-  const { kind, id, tail, follow } = wish;
-  const answer = await fetch(`logs/${kind}/${id}?tail=${tail}&follow=${follow ? 1 : 0}`, {
+async function readLog(query: LogProps, signal: AbortSignal, onLines: (lines: LogLine[]) => void) {
+  const { kind, id, tail, follow } = query;
+  const response = await fetch(`logs/${kind}/${id}?tail=${tail}&follow=${follow ? 1 : 0}`, {
     signal,
   });
-  if (!answer.ok || !answer.body) {
-    const { message } = (await answer.json()) as { message: string };
+  if (!response.ok || !response.body) {
+    const { message } = (await response.json()) as { message: string };
     throw new Error(message);
   }
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = "";
   for (;;) {
     const { value, done } = await reader.read();
     if (done) return;
     const parts = (text + value).split("\n");
     text = parts.pop() ?? "";
-    for (const part of parts) take(JSON.parse(part) as LogLine[]);
+    for (const part of parts) onLines(JSON.parse(part) as LogLine[]);
   }
 }
 

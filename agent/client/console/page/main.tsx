@@ -32,12 +32,12 @@ function tenSeconds(): string {
 }
 
 /** Pages that can show the state at an earlier time. */
-const OF_PAST = new Set(["hosts", "host", "services", "service", "stack"]);
+const HISTORY_PAGES = new Set(["hosts", "host", "services", "service", "stack"]);
 
 function CurrentPage({ kind, id }: { kind: string; id: string }) {
   const { atMs } = store;
   if (atMs !== undefined && kind !== "events") {
-    if (OF_PAST.has(kind))
+    if (HISTORY_PAGES.has(kind))
       return <HistoryPage key={kind + id + atMs} kind={kind} id={id} atMs={atMs} />;
     return <p>This page has no history. Return to the present to see it.</p>;
   }
@@ -123,13 +123,16 @@ function Console() {
 }
 
 /**
- * Handles keyboard shortcuts. Keys 1 to 6 select a page, and `/` focuses the search box. Escape leaves the focused
- * field. Outside a field, it clears the time selected on the timeline, or else goes to the previous page.
+ * Handles keyboard shortcuts:
+ * - Keys 1 to 6 select a page.
+ * - `/` focuses the search box.
+ * - Escape leaves the focused field. If no field has the focus, it returns from a past time to the present. If the
+ *   present is already shown, it goes back to the previous page.
  */
 function onKey(event: KeyboardEvent): void {
   const { target, key } = event;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  // In a terminal, every key belongs to the shell.
+  // Ignore shortcuts while the embedded terminal has the focus, because its shell needs every key.
   if (target instanceof Element && target.closest(".screen")) return;
   const isField =
     target instanceof HTMLInputElement ||

@@ -6,35 +6,38 @@ import type { Severity } from "../severity.ts";
 import { ago, Facts, Mark, useResponse } from "./parts.tsx";
 import { store } from "./store.ts";
 
-/** Warn this long before the API certificate expires, because it is not renewed automatically. */
-const END_NEAR_MS = 30 * 86_400_000;
+/**
+ * The page shows a warning this long before the API certificate expires, because that certificate is not renewed
+ * automatically.
+ */
+const EXPIRY_WARNING_MS = 30 * 86_400_000;
 
 /** Shows the managers. Their details are reloaded whenever `state` changes. */
 export function ManagersPage({ state }: { state: string }) {
-  const { answer, problem } = useResponse<ManagersResponse>("managers", state);
+  const { response, problem } = useResponse<ManagersResponse>("managers", state);
   const { cluster } = store;
   if (!cluster) return <p>No information about the managers.</p>;
-  const told = new Map(answer?.managers.map((manager) => [manager.nodeId, manager]));
-  const backup = answer?.backedUpAtMs;
+  const reports = new Map(response?.managers.map((manager) => [manager.nodeId, manager]));
+  const backup = response?.backedUpAtMs;
   return (
     <section>
       <h1>Managers</h1>
-      <p>{sparesText(cluster)}</p>
+      <p>{faultToleranceText(cluster)}</p>
       <Facts
         facts={[
           ["Last backup", backup === undefined ? "none recorded" : `${ago(backup)} ago`],
-          ["Versions", versionsOf(answer) || `shoal ${cluster.version}`],
+          ["Versions", versionsOf(response) || `shoal ${cluster.version}`],
         ]}
       />
       <ul class="rows">
         {cluster.managers.map(({ nodeId, isLeader, isReachable }) => {
-          const one = told.get(nodeId);
+          const report = reports.get(nodeId);
           return (
             <li key={nodeId}>
-              <Mark severity={isReachable ? severityOf(one) : "bad"} />
+              <Mark severity={isReachable ? severityOf(report) : "bad"} />
               <a href={`#host/${nodeId}`}>{store.nodes.get(nodeId)?.name ?? nodeId}</a>
               <span>{isLeader ? "leader" : isReachable ? "follower" : "unreachable"}</span>
-              {partsOf(one).map((text) => (
+              {detailTexts(report).map((text) => (
                 <span key={text} class="quiet">
                   {text}
                 </span>
@@ -44,7 +47,7 @@ export function ManagersPage({ state }: { state: string }) {
         })}
       </ul>
       {problem === "" ? null : <p class="problem">{problem}</p>}
-      {answer && backup === undefined ? (
+      {response && backup === undefined ? (
         <p class="fix">Create a backup with "shoal backup".</p>
       ) : null}
       {cluster.managers.length < 3 ? (
@@ -56,30 +59,30 @@ export function ManagersPage({ state }: { state: string }) {
   );
 }
 
-function sparesText(cluster: ClusterState): string {
-  const spares = toleratedFailures(cluster);
-  if (spares < 0)
+function faultToleranceText(cluster: ClusterState): string {
+  const tolerated = toleratedFailures(cluster);
+  if (tolerated < 0)
     return "Quorum is lost: the cluster cannot be changed. Running tasks are not affected.";
-  if (spares === 0) return "The cluster loses quorum if one manager fails.";
-  return `${spares} ${spares === 1 ? "manager" : "managers"} can fail without losing quorum.`;
+  if (tolerated === 0) return "The cluster loses quorum if one manager fails.";
+  return `${tolerated} ${tolerated === 1 ? "manager" : "managers"} can fail without losing quorum.`;
 }
 
-type Told = ManagersResponse["managers"][number] | undefined;
+type ManagerReport = ManagersResponse["managers"][number] | undefined;
 
-function severityOf(one: Told): Severity {
-  const { disk, certificateEndMs, apiCertificateEndMs, error } = one?.status ?? {};
+function severityOf(report: ManagerReport): Severity {
+  const { disk, certificateEndMs, apiCertificateEndMs, error } = report?.status ?? {};
   const isWithin = (atMs: number | undefined, ms: number) =>
     atMs !== undefined && atMs - Date.now() < ms;
   if (disk?.state === "critical" || isWithin(certificateEndMs, 0)) return "bad";
-  const isNear = isWithin(apiCertificateEndMs, END_NEAR_MS);
+  const isNear = isWithin(apiCertificateEndMs, EXPIRY_WARNING_MS);
   return disk?.state === "low" || isNear || error !== undefined ? "warning" : "good";
 }
 
-function partsOf(one: Told): string[] {
-  if (!one?.status) return one?.problem === undefined ? [] : [one.problem];
-  const { version, disk, certificateEndMs, apiCertificateEndMs, error } = one.status;
-  const until = (what: string, atMs: number | undefined) =>
-    atMs === undefined ? [] : [`${what} expires ${new Date(atMs).toLocaleDateString()}`];
+function detailTexts(report: ManagerReport): string[] {
+  if (!report?.status) return report?.problem === undefined ? [] : [report.problem];
+  const { version, disk, certificateEndMs, apiCertificateEndMs, error } = report.status;
+  const until = (label: string, atMs: number | undefined) =>
+    atMs === undefined ? [] : [`${label} expires ${new Date(atMs).toLocaleDateString()}`];
   return [
     ...(error === undefined ? [] : [error]),
     version,
@@ -90,7 +93,7 @@ function partsOf(one: Told): string[] {
 }
 
 /** Lists the managers' distinct versions. There are several during an upgrade. */
-function versionsOf(answer: ManagersResponse | undefined): string {
-  const versions = answer?.managers.flatMap(({ status }) => status?.version ?? []) ?? [];
+function versionsOf(response: ManagersResponse | undefined): string {
+  const versions = response?.managers.flatMap(({ status }) => status?.version ?? []) ?? [];
   return [...new Set(versions)].map((version) => `shoal ${version}`).join(", ");
 }

@@ -19,25 +19,25 @@ const FULL = 0.8;
 
 /** Shows the network page. Its data is reloaded whenever `state` changes. */
 export function NetworkPage({ state }: { state: string }) {
-  const { answer, problem } = useResponse<NetworkUsage>("net/use", state);
-  const silent = answer?.nodes.filter((node) => node.problem !== undefined) ?? [];
+  const { response, problem } = useResponse<NetworkUsage>("net/use", state);
+  const failedNodes = response?.nodes.filter((node) => node.problem !== undefined) ?? [];
   return (
     <section>
       <h1>Network</h1>
       {problem === "" ? null : <p class="problem">{problem}</p>}
       <h2>Published ports</h2>
-      <Ports use={answer} />
-      {answer?.problem === undefined ? null : <p class="problem">{answer.problem}</p>}
-      {silent.length === 0 ? null : (
+      <Ports use={response} />
+      {response?.problem === undefined ? null : <p class="problem">{response.problem}</p>}
+      {failedNodes.length === 0 ? null : (
         <p class="quiet">
-          {`Connections are not counted on these hosts: ${silent
+          {`Connections are not counted on these hosts: ${failedNodes
             .slice(0, HOSTS_SHOWN)
             .map((node) => `${hostName(node.nodeId)} (${node.problem})`)
-            .join(", ")}${silent.length > HOSTS_SHOWN ? ", …" : ""}`}
+            .join(", ")}${failedNodes.length > HOSTS_SHOWN ? ", …" : ""}`}
         </p>
       )}
       <h2>Free addresses</h2>
-      <Networks networks={answer?.networks ?? []} />
+      <Networks networks={response?.networks ?? []} />
       <h2>Diagnostics</h2>
       <Doctor />
     </section>
@@ -52,7 +52,7 @@ function hostName(id: string): string {
 function Ports({ use }: { use: NetworkUsage | undefined }) {
   const published = [...store.services.values()]
     .flatMap((service) => service.ports.map((port) => ({ service, port })))
-    .toSorted((one, other) => Number.parseInt(one.port, 10) - Number.parseInt(other.port, 10));
+    .toSorted((a, b) => Number.parseInt(a.port, 10) - Number.parseInt(b.port, 10));
   const [shown, more] = useFirst(published, PORTS_SHOWN);
   if (published.length === 0) return <p class="quiet">No published ports.</p>;
   return (
@@ -62,21 +62,23 @@ function Ports({ use }: { use: NetworkUsage | undefined }) {
           const [number, rest = ""] = port.split(":");
           const protocol = rest.split("/")[1];
           const hosts = (use?.nodes ?? []).flatMap(({ nodeId, ports }) => {
-            const here = ports.filter(
-              (one) => one.port === Number(number) && one.protocol === protocol,
+            const connections = ports.filter(
+              (entry) => entry.port === Number(number) && entry.protocol === protocol,
             );
-            return here.length === 0 ? [] : [{ nodeId, here }];
+            return connections.length === 0 ? [] : [{ nodeId, here: connections }];
           });
-          const open = hosts.flatMap(({ here }) => here).reduce((sum, one) => sum + one.count, 0);
+          const open = hosts
+            .flatMap(({ here: connections }) => connections)
+            .reduce((sum, entry) => sum + entry.count, 0);
           return (
             <li key={port}>
               <b>{`${number}/${protocol}`}</b>
               <a href={`#service/${service.id}`}>{service.name}</a>
               <span>{use === undefined ? "" : count(open, "connection")}</span>
-              {hosts.slice(0, HOSTS_SHOWN).map(({ nodeId, here }) => (
+              {hosts.slice(0, HOSTS_SHOWN).map(({ nodeId, here: connections }) => (
                 <span key={nodeId} class="quiet">
-                  {`${hostName(nodeId)} → ${here
-                    .map((one) => `${taskName(one.taskId)} ${one.count}`)
+                  {`${hostName(nodeId)} → ${connections
+                    .map((entry) => `${taskName(entry.taskId)} ${entry.count}`)
                     .join(", ")}`}
                 </span>
               ))}
@@ -94,7 +96,7 @@ function Ports({ use }: { use: NetworkUsage | undefined }) {
 
 function Networks({ networks }: { networks: NetworkUsage["networks"] }) {
   const [shown, more] = useFirst(
-    networks.toSorted((one, other) => one.free / one.addresses - other.free / other.addresses),
+    networks.toSorted((a, b) => a.free / a.addresses - b.free / b.addresses),
     NETWORKS_SHOWN,
   );
   return (
@@ -127,17 +129,17 @@ const SEVERITIES: Record<NetFinding["severity"], Severity> = {
 /** Runs the checks of `shoal net doctor` when the user clicks a button, because they take several seconds. */
 function Doctor() {
   const [report, setReport] = useState<NetReport | undefined>(undefined);
-  const [isLooking, setLooking] = useState(false);
+  const [isChecking, setChecking] = useState(false);
   const [problem, setProblem] = useState("");
-  const look = async () => {
-    setLooking(true);
+  const runChecks = async () => {
+    setChecking(true);
     try {
       setReport((await ask("net/doctor")) as NetReport);
       setProblem("");
     } catch (error) {
       setProblem(reasonOf(error));
     }
-    setLooking(false);
+    setChecking(false);
   };
   const findings = report
     ? [
@@ -151,8 +153,8 @@ function Doctor() {
   return (
     <>
       <p class="act">
-        <button type="button" disabled={isLooking} onClick={() => void look()}>
-          {isLooking ? "Checking…" : "Check the network"}
+        <button type="button" disabled={isChecking} onClick={() => void runChecks()}>
+          {isChecking ? "Checking…" : "Check the network"}
         </button>
         {problem === "" ? null : <span class="problem">{problem}</span>}
       </p>

@@ -14,7 +14,8 @@ import type { Severity } from "../severity.ts";
 import type { OverviewService } from "../../../specs/overview.ts";
 import { ask } from "./store.ts";
 
-const access = ACCESSES.find((one) => one === document.documentElement.dataset["access"]) ?? "look";
+const access =
+  ACCESSES.find((level) => level === document.documentElement.dataset["access"]) ?? "look";
 
 /** A note that tells the user their role, which explains why some buttons are hidden. Empty for an admin. */
 export const accessText =
@@ -25,7 +26,11 @@ export function may(needed: Access): boolean {
   return isAtLeast(access, needed);
 }
 
-const NEEDED: Partial<Record<Action["do"], Access>> = { scale: "run", restart: "run", undo: "run" };
+const REQUIRED_ROLES: Partial<Record<Action["do"], Access>> = {
+  scale: "run",
+  restart: "run",
+  undo: "run",
+};
 
 /** Formats an age such as `3 min`, or `now` if it is under a second. */
 export function ago(atMs: number): string {
@@ -50,7 +55,7 @@ export function timeText(atMs: number): string {
     : `${at.toLocaleDateString([], { month: "short", day: "numeric" })} ${time}`;
 }
 
-const WORDS: Record<Severity, string> = {
+const SEVERITY_LABELS: Record<Severity, string> = {
   bad: "failing",
   warning: "warning",
   good: "healthy",
@@ -62,8 +67,8 @@ export function Mark({ severity }: { severity: Severity }) {
     <span
       class={`mark ${severity}`}
       role="img"
-      aria-label={WORDS[severity]}
-      title={WORDS[severity]}
+      aria-label={SEVERITY_LABELS[severity]}
+      title={SEVERITY_LABELS[severity]}
     />
   );
 }
@@ -88,18 +93,18 @@ export function Running({ service }: { service: OverviewService }) {
 /** A button that asks for confirmation before it runs its action. */
 export function ActionButton({
   label,
-  sure,
+  confirmation,
   action,
   onDone,
 }: {
   label: string;
-  sure: Child;
+  confirmation: Child;
   action: Action;
   onDone?: () => void;
 }) {
   const [step, setStep] = useState<"idle" | "asking" | "doing">("idle");
   const [problem, setProblem] = useState("");
-  if (!may(NEEDED[action.do] ?? "steer")) return null;
+  if (!may(REQUIRED_ROLES[action.do] ?? "steer")) return null;
   const run = async () => {
     setStep("doing");
     try {
@@ -127,7 +132,7 @@ export function ActionButton({
   }
   return (
     <span class="act sure" role="group" aria-label={label}>
-      <span>{sure}</span>
+      <span>{confirmation}</span>
       <button type="button" class="do" disabled={step === "doing"} onClick={() => void run()}>
         {label}
       </button>
@@ -163,41 +168,41 @@ export function PlanLines({ lines }: { lines: readonly string[] }) {
 }
 
 /**
- * Fetches `path` from the console's server, and fetches it again whenever `state` changes. Returns the response as
- * `answer`, or an error message as `problem`.
+ * Fetches `path` from the console's server. `state` is a cache key: the request is repeated whenever it changes.
+ * Returns the parsed body as `response`, or an error message as `problem`.
  */
-export function useResponse<T>(path: string, state: string): { answer?: T; problem: string } {
-  const [found, setFound] = useState<{ answer?: T; problem: string }>({ problem: "" });
+export function useResponse<T>(path: string, state: string): { response?: T; problem: string } {
+  const [result, setResult] = useState<{ response?: T; problem: string }>({ problem: "" });
   useLayoutEffect(() => {
-    let isOver = false;
-    const show = (next: typeof found) => {
-      if (!isOver) setFound((last) => ({ ...last, ...next }));
+    let isUnmounted = false;
+    const show = (next: typeof result) => {
+      if (!isUnmounted) setResult((last) => ({ ...last, ...next }));
     };
     ask(path).then(
-      (answer) => show({ answer: answer as T, problem: "" }),
+      (response) => show({ response: response as T, problem: "" }),
       (error: Error) => show({ problem: error.message }),
     );
     return () => {
-      isOver = true;
+      isUnmounted = true;
     };
   }, [path, state]);
-  return found;
+  return result;
 }
 
 /** Returns a counter that increments every `periodMs` while the page is visible. */
 export function useTicks(periodMs: number): number {
-  const [turn, setTurn] = useState(0);
+  const [tick, setTick] = useState(0);
   useLayoutEffect(() => {
     const timer = setInterval(() => {
-      if (!document.hidden) setTurn((last) => last + 1);
+      if (!document.hidden) setTick((last) => last + 1);
     }, periodMs);
     return () => clearInterval(timer);
   }, [periodMs]);
-  return turn;
+  return tick;
 }
 
 /** Like `useResponse`, but polls while the page is visible. */
-export function useEvery<T>(path: string, periodMs: number): { answer?: T; problem: string } {
+export function useEvery<T>(path: string, periodMs: number): { response?: T; problem: string } {
   return useResponse<T>(path, String(useTicks(periodMs)));
 }
 

@@ -15,18 +15,18 @@ import { Batches } from "./update.tsx";
 import { Why } from "./why.tsx";
 
 const TASKS_SHOWN = 50;
-const USE_PERIOD_MS = 5_000;
+const USAGE_PERIOD_MS = 5_000;
 const LOG_LINES = 200;
 
 export function ServicePage({ id }: { id: string }) {
   const service = store.services.get(id);
   const tasks = [...store.tasks.values()]
     .filter(({ serviceId }) => serviceId === id)
-    .toSorted((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
+    .toSorted((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
   const [shown, more] = useFirst(tasks, TASKS_SHOWN);
-  const { answer } = useEvery<{ tasks: TaskUsage[] }>(`use/services/${id}`, USE_PERIOD_MS);
+  const { response } = useEvery<{ tasks: TaskUsage[] }>(`use/services/${id}`, USAGE_PERIOD_MS);
   if (!service) return <p>This service no longer exists.</p>;
-  const use = sumOf(answer?.tasks ?? [], service.running);
+  const usage = sumOf(response?.tasks ?? [], service.running);
   const { name, image, mode, ports, stack, failures, canUndo } = service;
   return (
     <section>
@@ -48,7 +48,7 @@ export function ServicePage({ id }: { id: string }) {
             ),
           ],
           ["Update", updateText(service) || "none in progress"],
-          ["Usage", use ? taskUsageText(use) : answer ? "metrics unavailable" : "…"],
+          ["Usage", usage ? taskUsageText(usage) : response ? "metrics unavailable" : "…"],
         ]}
       />
       {serviceSeverity(service) === "good" ? null : (
@@ -58,20 +58,20 @@ export function ServicePage({ id }: { id: string }) {
       <p class="links">
         <ActionButton
           label="Restart"
-          sure="Replace all tasks in a rolling update?"
+          confirmation="Replace all tasks in a rolling update?"
           action={{ do: "restart", service: id }}
         />
         {canUndo ? (
           <ActionButton
             label="Roll back"
-            sure={`Roll ${name} back to its previous spec?`}
+            confirmation={`Roll ${name} back to its previous spec?`}
             action={{ do: "undo", service: id }}
           />
         ) : null}
       </p>
       <Batches update={service.update} />
       <h2>Tasks</h2>
-      <TaskList tasks={shown} uses={answer?.tasks ?? []} />
+      <TaskList tasks={shown} uses={response?.tasks ?? []} />
       {more}
       {failures.length === 0 ? null : (
         <>
@@ -118,7 +118,7 @@ function ServiceForm({ service }: { service: OverviewService }) {
           {isCount && count !== service.wanted ? (
             <ActionButton
               label="Scale"
-              sure={`Scale from ${service.wanted} to ${count} tasks?${count === 0 ? " This stops the service." : ""}`}
+              confirmation={`Scale from ${service.wanted} to ${count} tasks?${count === 0 ? " This stops the service." : ""}`}
               action={{ do: "scale", service: service.id, replicas: count }}
             />
           ) : null}
@@ -137,7 +137,7 @@ function ServiceForm({ service }: { service: OverviewService }) {
           {image !== service.image && image !== "" ? (
             <ActionButton
               label="Update"
-              sure={`Update ${service.name} to ${image}, using its update settings?`}
+              confirmation={`Update ${service.name} to ${image}, using its update settings?`}
               action={{ do: "image", service: service.id, image }}
             />
           ) : null}

@@ -10,10 +10,10 @@ const SERVICES_SHOWN = 300;
 
 export function ServicesPage() {
   const [search, setSearch] = useState("");
-  const found = [...store.services.values()]
+  const matches = [...store.services.values()]
     .filter(({ name, image, stack }) => `${name} ${image} ${stack ?? ""}`.includes(search))
-    .toSorted((one, other) => one.name.localeCompare(other.name, undefined, { numeric: true }));
-  const [shown, more] = useFirst(found, SERVICES_SHOWN);
+    .toSorted((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
+  const [shown, more] = useFirst(matches, SERVICES_SHOWN);
   const stacks = Map.groupBy(shown, ({ stack }) => stack ?? "");
   return (
     <section>
@@ -32,7 +32,7 @@ export function ServicesPage() {
         </p>
       ) : null}
       {[...stacks]
-        .toSorted(([one], [other]) => one.localeCompare(other))
+        .toSorted(([a], [b]) => a.localeCompare(b))
         .map(([stack, services]) => (
           <div key={stack}>
             {stack === "" ? null : (
@@ -44,7 +44,7 @@ export function ServicesPage() {
           </div>
         ))}
       {more}
-      {found.length === 0 ? <p class="quiet">No services found.</p> : null}
+      {matches.length === 0 ? <p class="quiet">No services found.</p> : null}
     </section>
   );
 }
@@ -68,12 +68,12 @@ export function ServiceList({ services }: { services: readonly OverviewService[]
 /** Describes the progress of an update. Empty if there is none or it has completed. */
 export function updateText({ update }: OverviewService): string {
   if (!update || update.state === "completed") return "";
-  const words: Record<string, string> = {
+  const labels: Record<string, string> = {
     updating: "update",
     paused: "update paused",
     rollback_started: "rolling back",
     rollback_paused: "rollback paused",
     rollback_completed: "rolled back",
   };
-  return `${words[update.state] ?? update.state}: ${update.updated} of ${update.total}`;
+  return `${labels[update.state] ?? update.state}: ${update.updated} of ${update.total}`;
 }

@@ -38,22 +38,22 @@ export function Shell({ container }: { container: string }) {
 }
 
 function Screen({ container, onEnd }: { container: string; onEnd: (reason: string) => void }) {
-  const place = useRef<HTMLDivElement>(null);
+  const element = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => {
     let close: (() => void) | undefined;
-    let isOver = false;
+    let isUnmounted = false;
     const end = (reason: string) => {
-      if (!isOver) onEnd(reason);
+      if (!isUnmounted) onEnd(reason);
     };
     const open = async () => {
       const { openTerminal } = (await import(TERMINAL)) as typeof import("./terminal.ts");
-      if (!isOver && place.current) close = openTerminal(place.current, container, end);
+      if (!isUnmounted && element.current) close = openTerminal(element.current, container, end);
     };
     open().catch((error: unknown) => end(String(error)));
     return () => {
-      isOver = true;
+      isUnmounted = true;
       close?.();
     };
   }, [container]);
-  return <div class="screen" ref={place} />;
+  return <div class="screen" ref={element} />;
 }

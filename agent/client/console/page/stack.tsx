@@ -28,11 +28,11 @@ export function StackPage({ name }: { name: string }) {
 
 /** Lists the stack's revisions, and reloads them whenever `state` changes. */
 function Revisions({ name, state }: { name: string; state: string }) {
-  const { answer, problem } = useResponse<StackRevisions>(
+  const { response, problem } = useResponse<StackRevisions>(
     `stacks/${encodeURIComponent(name)}`,
     state,
   );
-  const revisions = answer?.revisions ?? [];
+  const revisions = response?.revisions ?? [];
   const newest = revisions.at(-1)?.number;
   if (newest === undefined) {
     return (
@@ -63,16 +63,16 @@ function Revisions({ name, state }: { name: string; state: string }) {
 export function RollbackButton({ name, revision }: { name: string; revision: number }) {
   const [plan, setPlan] = useState<StackPlan | undefined>(undefined);
   const [problem, setProblem] = useState("");
-  const look = () => {
+  const preview = () => {
     ask(`stacks/${encodeURIComponent(name)}/plan/${revision}`).then(
-      (found) => setPlan(found as StackPlan),
+      (response) => setPlan(response as StackPlan),
       (error: Error) => setProblem(error.message),
     );
   };
   if (!plan) {
     return (
       <span class="act">
-        <button type="button" onClick={look}>
+        <button type="button" onClick={preview}>
           Preview changes
         </button>
         {problem === "" ? null : <span class="problem">{problem}</span>}
@@ -85,7 +85,7 @@ export function RollbackButton({ name, revision }: { name: string; revision: num
       {plan.lines.length === 0 ? null : (
         <ActionButton
           label={`Roll back to revision ${revision}`}
-          sure="Deploy this revision again, as a new revision?"
+          confirmation="Deploy this revision again, as a new revision?"
           action={{ do: "stack", stack: name, revision }}
         />
       )}

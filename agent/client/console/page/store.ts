@@ -20,8 +20,8 @@ export function travelTo(atMs: number | undefined): void {
 
 /** Returns a task's name, such as `web.2`. Searches both the current tasks and the services' recently failed tasks. */
 export function taskName(id: string): string {
-  const known = store.tasks.get(id)?.name;
-  if (known !== undefined) return known;
+  const name = store.tasks.get(id)?.name;
+  if (name !== undefined) return name;
   for (const { failures } of store.services.values()) {
     const failed = failures.find(({ taskId }) => taskId === id);
     if (failed) return failed.name;
@@ -64,10 +64,10 @@ export function followCluster(onChange: () => void): void {
 
 /** Sends a request to the console's server. @throws {Error} with the message of an error response. */
 export async function ask(path: string, init?: RequestInit): Promise<unknown> {
-  const answer = await fetch(path, init);
-  const text = await answer.text();
+  const response = await fetch(path, init);
+  const text = await response.text();
   const body: unknown = text.startsWith("{") ? JSON.parse(text) : undefined;
-  if (answer.ok) return body;
-  const isTold = typeof body === "object" && body !== null && "message" in body;
-  throw new Error(isTold ? String(body.message) : text || `status ${answer.status}`);
+  if (response.ok) return body;
+  const hasMessage = typeof body === "object" && body !== null && "message" in body;
+  throw new Error(hasMessage ? String(body.message) : text || `status ${response.status}`);
 }

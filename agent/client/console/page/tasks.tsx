@@ -14,7 +14,10 @@ import { Why } from "./why.tsx";
 
 const LOG_LINES = 200;
 
-/** Lists tasks. `uses` holds their resource usage, where known. If `isOfHost` is true, the host column is hidden. */
+/**
+ * Lists tasks. `uses` holds their resource usage, where known. `isOfHost` is true on a host's own page, and hides the
+ * host column.
+ */
 export function TaskList({
   tasks,
   uses = [],
@@ -25,7 +28,7 @@ export function TaskList({
   isOfHost?: boolean;
 }) {
   if (tasks.length === 0) return <p class="quiet">No tasks.</p>;
-  const known = new Map(uses.map((use) => [use.taskId, use]));
+  const usageByTask = new Map(uses.map((use) => [use.taskId, use]));
   return (
     <ul class="rows">
       {tasks.map((task) => (
@@ -34,7 +37,7 @@ export function TaskList({
           <a href={`#task/${task.id}`}>{task.name}</a>
           <span>{`${task.state} for ${ago(task.sinceMs)}`}</span>
           <span class="quiet">{taskSeverity(task) === "good" ? "" : task.message}</span>
-          <UseText use={known.get(task.id)} />
+          <UsageText use={usageByTask.get(task.id)} />
           {isOfHost ? null : <HostLink id={task.nodeId} />}
         </li>
       ))}
@@ -42,7 +45,7 @@ export function TaskList({
   );
 }
 
-function UseText({ use }: { use: TaskUsage | undefined }) {
+function UsageText({ use }: { use: TaskUsage | undefined }) {
   if (!use) return null;
   return <span>{taskUsageText(use)}</span>;
 }
@@ -79,7 +82,7 @@ export function TaskPage({ id }: { id: string }) {
         ]}
       />
       <Why id={id} state={task?.state ?? ""} />
-      {task ? <TaskUseFigures task={task} /> : null}
+      {task ? <TaskUsageCharts task={task} /> : null}
       {task?.container !== undefined && task.state === "running" ? (
         <Shell key={task.container} container={task.container} />
       ) : null}
@@ -101,14 +104,14 @@ export function TaskPage({ id }: { id: string }) {
 }
 
 /** Shows a task's resource usage, scaled to the capacity of its node. */
-function TaskUseFigures({ task }: { task: OverviewTask }) {
-  const found = useUsage("tasks", task.id);
+function TaskUsageCharts({ task }: { task: OverviewTask }) {
+  const usage = useUsage("tasks", task.id);
   const node = store.nodes.get(task.nodeId ?? "");
   if (!node) return null;
   return (
     <>
       <h2>Resource usage</h2>
-      <UsageCharts found={found} cpus={node.cpus} memoryBytes={node.memoryBytes} />
+      <UsageCharts found={usage} cpus={node.cpus} memoryBytes={node.memoryBytes} />
     </>
   );
 }

@@ -11,12 +11,12 @@ allowStyles();
 
 /** Opens a shell in the container and returns a function that closes it. `onEnd` receives the reason it ended. */
 export function openTerminal(
-  place: HTMLElement,
+  parent: HTMLElement,
   container: string,
   onEnd: (reason: string) => void,
 ): () => void {
-  const colour = (name: string) => getComputedStyle(place).getPropertyValue(name).trim();
-  const [ground, text] = ["--ground", "--text"].map((name) => pickColour(colour(name), place));
+  const colour = (name: string) => getComputedStyle(parent).getPropertyValue(name).trim();
+  const [ground, text] = ["--ground", "--text"].map((name) => pickColour(colour(name), parent));
   const terminal = new Terminal({
     cursorBlink: true,
     fontFamily: "ui-monospace, monospace",
@@ -31,7 +31,7 @@ export function openTerminal(
   });
   const fit = new FitAddon();
   terminal.loadAddon(fit);
-  terminal.open(place);
+  terminal.open(parent);
 
   const address = new URL(`shell/${container}`, location.href);
   address.protocol = "ws:";
@@ -39,28 +39,28 @@ export function openTerminal(
   const socket = new WebSocket(address);
   socket.binaryType = "arraybuffer";
   /** Input typed before the WebSocket was open. */
-  const early: Uint8Array<ArrayBuffer>[] = [];
-  const type = (bytes: Uint8Array<ArrayBuffer>) => {
-    if (socket.readyState === WebSocket.CONNECTING) early.push(bytes);
+  const pendingInput: Uint8Array<ArrayBuffer>[] = [];
+  const sendInput = (bytes: Uint8Array<ArrayBuffer>) => {
+    if (socket.readyState === WebSocket.CONNECTING) pendingInput.push(bytes);
     else if (socket.readyState === WebSocket.OPEN) socket.send(bytes);
   };
-  const tellSize = () => {
+  const sendSize = () => {
     if (socket.readyState === WebSocket.OPEN) socket.send(`${terminal.rows}x${terminal.cols}`);
   };
   const encoder = new TextEncoder();
-  terminal.onData((text) => type(encoder.encode(text)));
-  terminal.onBinary((text) => type(Uint8Array.from(text, (char) => char.charCodeAt(0))));
-  terminal.onResize(tellSize);
+  terminal.onData((text) => sendInput(encoder.encode(text)));
+  terminal.onBinary((text) => sendInput(Uint8Array.from(text, (char) => char.charCodeAt(0))));
+  terminal.onResize(sendSize);
   socket.addEventListener("open", () => {
-    tellSize();
-    for (const bytes of early) socket.send(bytes);
+    sendSize();
+    for (const bytes of pendingInput) socket.send(bytes);
   });
   socket.addEventListener("message", ({ data }: MessageEvent<ArrayBuffer>) =>
     terminal.write(new Uint8Array(data)),
   );
   socket.addEventListener("close", ({ reason }) => onEnd(reason || "The connection closed"));
   const sizes = new ResizeObserver(() => fit.fit());
-  sizes.observe(place);
+  sizes.observe(parent);
   terminal.focus();
   return () => {
     sizes.disconnect();
@@ -70,10 +70,10 @@ export function openTerminal(
 }
 
 /** Resolves a CSS colour for the current colour scheme, because xterm.js does not support light-dark(). */
-function pickColour(value: string, place: HTMLElement): string {
+function pickColour(value: string, parent: HTMLElement): string {
   const probe = document.createElement("span");
   probe.style.color = value;
-  place.append(probe);
+  parent.append(probe);
   const { color } = getComputedStyle(probe);
   probe.remove();
   const parts = color.match(/\d+/g)?.slice(0, 3) ?? [];

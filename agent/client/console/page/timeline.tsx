@@ -19,22 +19,22 @@ const ENTRIES_MAX = 5_000;
 const STEPS = 240;
 const HEIGHT = 30;
 /** Debounce interval, so that dragging the slider does not send a request for every position. */
-const SETTLED_MS = 250;
+const DEBOUNCE_MS = 250;
 const BAD = /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback)/;
 
 /** Shows the timeline. Its events are reloaded whenever `state` changes. */
 export function Timeline({ state }: { state: string }) {
-  const [wishedMs, setWishedMs] = useState<number | undefined>(undefined);
+  const [selectedSpanMs, setSelectedSpanMs] = useState<number | undefined>(undefined);
   const chosenMs = store.atMs;
   const endMs = Date.now();
-  const since = `${Math.round((wishedMs ?? SPANS[1].ms) / 60_000)}m`;
-  const { answer, problem } = useResponse<{ entries: EventLogEntry[] }>(
+  const since = `${Math.round((selectedSpanMs ?? SPANS[1].ms) / 60_000)}m`;
+  const { response, problem } = useResponse<{ entries: EventLogEntry[] }>(
     `journal?about=&since=${since}`,
     state,
   );
-  // Default to the shortest time range if the oldest event falls within it, as in a new cluster.
-  const isYoung = endMs - (answer?.entries[0]?.atMs ?? 0) < SPANS[0].ms;
-  const spanMs = wishedMs ?? (isYoung ? SPANS[0] : SPANS[1]).ms;
+  // Default to the shortest time range if it covers all events, as it does in a new cluster.
+  const fitsShortestSpan = endMs - (response?.entries[0]?.atMs ?? 0) < SPANS[0].ms;
+  const spanMs = selectedSpanMs ?? (fitsShortestSpan ? SPANS[0] : SPANS[1]).ms;
   const startMs = endMs - spanMs;
   const stepMs = spanMs / STEPS;
   const [draggedMs, setDraggedMs] = useState<number | undefined>(undefined);
@@ -42,26 +42,27 @@ export function Timeline({ state }: { state: string }) {
    * The debounce timer, which is set while the slider is being dragged. It is a ref instead of state, because its value
    * is needed before the next render.
    */
-  const settling = useRef<ReturnType<typeof setTimeout>>(null);
+  const debounce = useRef<ReturnType<typeof setTimeout>>(null);
   const shownMs = draggedMs ?? chosenMs;
   const stepOf = (atMs: number) => Math.max(0, Math.round((atMs - startMs) / stepMs));
-  const knob = useRef<HTMLInputElement>(null);
-  // Move the slider to the selected time, except during a drag, when a late render would undo the user's last movement.
+  const slider = useRef<HTMLInputElement>(null);
+  // Move the slider to the selected time. Skip this while the user is dragging, because a late render would move the
+  // slider back to an earlier position.
   useLayoutEffect(() => {
-    if (!knob.current || settling.current) return;
+    if (!slider.current || debounce.current) return;
     // Read `store.atMs` again, because it may have changed since the component was rendered.
-    knob.current.value = String(store.atMs === undefined ? STEPS : stepOf(store.atMs));
+    slider.current.value = String(store.atMs === undefined ? STEPS : stepOf(store.atMs));
   });
   const drag = (event: Event) => {
     const atMs = startMs + Number((event.target as HTMLInputElement).value) * stepMs;
     setDraggedMs(atMs);
-    clearTimeout(settling.current ?? undefined);
-    settling.current = setTimeout(() => {
-      // Update the store first, so that every later render keeps the slider's new position.
+    clearTimeout(debounce.current ?? undefined);
+    debounce.current = setTimeout(() => {
+      // Store the selected time before ending the drag. Otherwise a render in between would move the slider back.
       travelTo(atMs > endMs - stepMs / 2 ? undefined : atMs);
-      settling.current = null;
+      debounce.current = null;
       setDraggedMs(undefined);
-    }, SETTLED_MS);
+    }, DEBOUNCE_MS);
   };
   return (
     <div class="timeline">
@@ -79,7 +80,7 @@ export function Timeline({ state }: { state: string }) {
         <select
           aria-label="Time range"
           onChange={(event: Event) =>
-            setWishedMs(Number((event.target as HTMLSelectElement).value))
+            setSelectedSpanMs(Number((event.target as HTMLSelectElement).value))
           }
         >
           {SPANS.map(({ name, ms }) => (
@@ -90,7 +91,7 @@ export function Timeline({ state }: { state: string }) {
         </select>
       </p>
       {problem === "" ? (
-        <Bars entries={answer?.entries ?? []} stepOf={stepOf} />
+        <Bars entries={response?.entries ?? []} stepOf={stepOf} />
       ) : (
         <p class="problem">{problem}</p>
       )}
@@ -98,14 +99,14 @@ export function Timeline({ state }: { state: string }) {
         type="range"
         min={0}
         max={STEPS}
-        ref={knob}
+        ref={slider}
         aria-label="Time"
         aria-valuetext={shownMs === undefined ? "now" : timeText(shownMs)}
         onInput={drag}
       />
       <p class="ends quiet">
         <span>{timeText(startMs)}</span>
-        {(answer?.entries.length ?? 0) < ENTRIES_MAX ? null : (
+        {(response?.entries.length ?? 0) < ENTRIES_MAX ? null : (
           <span>{`Only the latest ${ENTRIES_MAX} events are shown.`}</span>
         )}
         <span>now</span>
@@ -123,9 +124,9 @@ function Bars({
   stepOf(atMs: number): number;
 }) {
   const steps = Map.groupBy(entries, ({ atMs }) => stepOf(atMs));
-  const most = Math.max(1, ...[...steps.values()].map((list) => list.length));
+  const maxCount = Math.max(1, ...[...steps.values()].map((list) => list.length));
   const heightOf = (number: number) =>
-    number === 0 ? 0 : 4 + (HEIGHT - 4) * Math.sqrt(number / most);
+    number === 0 ? 0 : 4 + (HEIGHT - 4) * Math.sqrt(number / maxCount);
   const bad = entries.filter(({ text }) => BAD.test(text)).length;
   return (
     <svg

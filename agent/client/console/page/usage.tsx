@@ -10,7 +10,10 @@ import { travelTo } from "./store.ts";
 const PERIOD_MS = 5_000;
 const HOUR_MS = 3_600_000;
 const SPAN_MS_MAX = 8 * HOUR_MS;
-/** The shortest time span of a chart. Above this minimum, the time axis shrinks to fit the available data. */
+/**
+ * The shortest time span that a chart covers. With more data than this, the chart covers the span of the available
+ * samples.
+ */
 const SPAN_MS_MIN = HOUR_MS / 2;
 /** Samples that are further apart than this are not joined by a line, because the agent was not running in between. */
 const GAP_MS = 300_000;
@@ -23,7 +26,7 @@ export function useUsage(kind: "nodes" | "tasks", id: string) {
 
 /** Draws the usage charts. `cpus` and `memoryBytes` are the host's capacity, which sets the top of the y-axis. */
 export function UsageCharts({
-  found: { answer, problem },
+  found: { response, problem },
   cpus,
   memoryBytes,
 }: {
@@ -31,11 +34,11 @@ export function UsageCharts({
   cpus: number;
   memoryBytes: number;
 }) {
-  const why = problem || (answer?.problem ?? "");
-  if (why !== "") return <p class="quiet">{`Metrics unavailable: ${why}.`}</p>;
-  if (!answer) return <p class="quiet">Loading…</p>;
-  const { now, past } = answer;
-  const memoryAll = now?.memoryLimitBytes ?? memoryBytes;
+  const reason = problem || (response?.problem ?? "");
+  if (reason !== "") return <p class="quiet">{`Metrics unavailable: ${reason}.`}</p>;
+  if (!response) return <p class="quiet">Loading…</p>;
+  const { now, past } = response;
+  const memoryTotal = now?.memoryLimitBytes ?? memoryBytes;
   const space = now?.space;
   return (
     <div class="curves">
@@ -51,9 +54,9 @@ export function UsageCharts({
         name="Memory"
         now={now?.memoryBytes}
         past={past.map(({ atMs, memoryBytes: value }) => ({ atMs, value }))}
-        full={memoryAll}
+        full={memoryTotal}
         text={sizeText}
-        more={`of ${sizeText(memoryAll)}`}
+        more={`of ${sizeText(memoryTotal)}`}
       />
       <Curve
         name="Disk"
@@ -98,9 +101,9 @@ function Curve({
   text(value: number): string;
   more: string;
 }) {
-  const [pointed, setPointed] = useState<Value | undefined>(undefined);
-  const most = past.reduce<Value | undefined>(
-    (found, one) => (found && found.value >= one.value ? found : one),
+  const [hovered, setHovered] = useState<Value | undefined>(undefined);
+  const peak = past.reduce<Value | undefined>(
+    (highest, sample) => (highest && highest.value >= sample.value ? highest : sample),
     undefined,
   );
   const endMs = Date.now();
@@ -111,15 +114,15 @@ function Curve({
       ? `${Math.round(spanMs / 60_000)} min`
       : `${Math.round(spanMs / HOUR_MS)} hours`;
   const x = (atMs: number) => WIDTH * (1 - (endMs - atMs) / spanMs);
-  const top = full ?? Math.max(1, (most?.value ?? 0) * 1.1);
+  const top = full ?? Math.max(1, (peak?.value ?? 0) * 1.1);
   const y = (value: number) => HEIGHT - (HEIGHT - 2) * Math.min(1, value / top);
   const point = (event: PointerEvent) => {
     const box = (event.currentTarget as Element).getBoundingClientRect();
     const atMs = endMs - (1 - (event.clientX - box.left) / box.width) * spanMs;
-    const near = past.filter((one) => Math.abs(one.atMs - atMs) < GAP_MS);
-    setPointed(near.toSorted((a, b) => Math.abs(a.atMs - atMs) - Math.abs(b.atMs - atMs))[0]);
+    const near = past.filter((sample) => Math.abs(sample.atMs - atMs) < GAP_MS);
+    setHovered(near.toSorted((a, b) => Math.abs(a.atMs - atMs) - Math.abs(b.atMs - atMs))[0]);
   };
-  const said = most ? `, peak ${text(most.value)} at ${timeText(most.atMs)}` : "";
+  const peakText = peak ? `, peak ${text(peak.value)} at ${timeText(peak.atMs)}` : "";
   return (
     <figure>
       <figcaption>
@@ -131,12 +134,12 @@ function Curve({
         viewBox={`0 0 ${WIDTH} ${HEIGHT}`}
         preserveAspectRatio="none"
         role="img"
-        aria-label={`${name} in the last ${spanText}${said}`}
+        aria-label={`${name} in the last ${spanText}${peakText}`}
         onPointerMove={point}
-        onPointerLeave={() => setPointed(undefined)}
-        onClick={() => pointed && travelTo(pointed.atMs)}
+        onPointerLeave={() => setHovered(undefined)}
+        onClick={() => hovered && travelTo(hovered.atMs)}
       >
-        {partsOf(past).map((part) => {
+        {splitAtGaps(past).map((part) => {
           const line = part.map(
             ({ atMs, value }) => `${x(atMs).toFixed(1)} ${y(value).toFixed(1)}`,
           );
@@ -153,10 +156,10 @@ function Curve({
         })}
       </svg>
       <p class="quiet">
-        {pointed
-          ? `${timeText(pointed.atMs)}: ${text(pointed.value)}. Click to see the cluster at that time`
-          : most
-            ? `Peak in ${spanText}: ${text(most.value)} at ${timeText(most.atMs)}`
+        {hovered
+          ? `${timeText(hovered.atMs)}: ${text(hovered.value)}. Click to see the cluster at that time`
+          : peak
+            ? `Peak in ${spanText}: ${text(peak.value)} at ${timeText(peak.atMs)}`
             : "Collecting data…"}
       </p>
     </figure>
@@ -164,7 +167,7 @@ function Curve({
 }
 
 /** Splits the series wherever samples are missing. */
-function partsOf(past: readonly Value[]): Value[][] {
+function splitAtGaps(past: readonly Value[]): Value[][] {
   const parts: Value[][] = [];
   let lastMs = Number.NEGATIVE_INFINITY;
   for (const value of past) {

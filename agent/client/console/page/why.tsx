@@ -19,7 +19,7 @@ const NODES_MAX = 5;
 
 /** Shows the diagnosis of a service or task, and reloads it whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
-  const { answer: report, problem } = useResponse<Report>(`why/${id}`, state);
+  const { response: report, problem } = useResponse<Report>(`why/${id}`, state);
   if (!report) return <p class="quiet">{problem || "Loading…"}</p>;
   return (
     <div class="why">
