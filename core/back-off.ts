@@ -4,7 +4,10 @@ export function backOffMs(failures: number, minMs: number, maxMs: number): numbe
   return Math.min(minMs * 2 ** Math.min(failures, 20), maxMs);
 }
 
-/** Adds jitter: returns 50% to 100% of `fullMs`, so that clients do not retry in lockstep. `chance` is in [0, 1). */
-export function withJitterMs(fullMs: number, chance: number): number {
-  return fullMs * (0.5 + chance / 2);
+/**
+ * Adds jitter: returns 50% to 100% of `fullMs`, so that clients do not retry in lockstep. `randomFraction` is in [0,
+ * 1).
+ */
+export function withJitterMs(fullMs: number, randomFraction: number): number {
+  return fullMs * (0.5 + randomFraction / 2);
 }

@@ -23,8 +23,7 @@ export type ErrorCode =
 
 /**
  * A more specific cause than `ErrorCode`, sent in `details.reason`. Callers should check it instead of the message
- * text. Older shoal versions do not send a reason, so their errors are recognized by the message fragments in
- * frozen.ts.
+ * text. Older shoal versions send no reason, so their errors are recognized by the message fragments in frozen.ts.
  */
 export type ErrorReason =
   /**

@@ -10,15 +10,19 @@
 
 /** AES-GCM associated data. Decryption fails unless the context equals the one used for encryption. */
 export const SEAL_CONTEXTS = {
-  /** The context for the file `pki/lock.json`, which is encrypted with the cluster's unlock key (autolock). */
+  /**
+   * The encryption context (AES-GCM associated data) for `pki/lock.json`. That file is encrypted with the cluster's
+   * autolock key.
+   */
   lockKeys: "lock keys",
 
-  // Contexts for a node's private key files, which are encrypted with the key stored in `pki/lock.json`.
+  // Encryption contexts for a node's private key files. These files are encrypted with the key in `pki/lock.json`.
   nodeKeyFile: "the node's key",
   dataKeysFile: "the keys of secrets",
   storageKeyFile: "the key of raft.db and state.db",
 
-  // Contexts for sensitive fields of replicated objects, which are encrypted with a key shared by the managers.
+  // Encryption contexts for sensitive fields in the cluster state. These fields are encrypted with a key that all
+  // managers share.
   caKey: "the CA's key",
   unlockKey: "the unlock key",
   workerToken: "the workers' join token",
@@ -27,13 +31,13 @@ export const SEAL_CONTEXTS = {
   secret: (secretId: string) => `secret ${secretId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
 
-  // Contexts for records on a manager's disk, which are encrypted with that manager's own storage key.
+  // Encryption contexts for records on a manager's disk. These records are encrypted with that manager's own key.
   raftEntry: (index: number, term: number) => `entry ${index} of term ${term}`,
   snapshotChunk: (index: number, chunk: number) => `piece ${chunk} of snapshot ${index}`,
   stateRow: (table: string, id: string, version: number) => `${table} ${id} ${version}`,
   eventLog: "journal",
 
-  // Contexts for the messages between hosts that bootstrap a cluster from a shared secret.
+  // Encryption contexts for the messages that hosts exchange to bootstrap a cluster from a shared secret.
   bootstrapRequest: "ask",
   bootstrapResponse: "answer",
 } as const;

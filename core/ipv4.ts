@@ -14,8 +14,8 @@ export function parseIpv4(text: string): number | undefined {
   let byte = 0;
   let digits = 0;
   let dots = 0;
-  for (let place = 0; place < text.length; place += 1) {
-    const code = text.charCodeAt(place);
+  for (let position = 0; position < text.length; position += 1) {
+    const code = text.charCodeAt(position);
     if (code === 46) {
       if (digits === 0 || dots === 3) return undefined;
       value = value * 256 + byte;
@@ -58,13 +58,13 @@ export function isInBlock(block: Ipv4Range, address: number): boolean {
   return address >= block.first && address <= block.last;
 }
 
-export function blocksOverlap(one: Ipv4Range, other: Ipv4Range): boolean {
-  return one.first <= other.last && other.first <= one.last;
+export function blocksOverlap(left: Ipv4Range, right: Ipv4Range): boolean {
+  return left.first <= right.last && right.first <= left.last;
 }
 
 /** Reports whether both strings are IPv4 CIDR blocks that share an address. */
-export function cidrsOverlap(one: string, other: string): boolean {
-  const [a, b] = [parseIpv4Block(one), parseIpv4Block(other)];
+export function cidrsOverlap(left: string, right: string): boolean {
+  const [a, b] = [parseIpv4Block(left), parseIpv4Block(right)];
   return a !== undefined && b !== undefined && blocksOverlap(a, b);
 }
 

@@ -5,7 +5,8 @@
  * be repeated. To its peers, a blocked manager looks like a paused one, which Raft tolerates.
  *
  * 1. If there is a ballast file (reserved disk space), it is deleted and the write is retried immediately.
- * 2. Otherwise `onFull` is called, and the write is retried every RETRY_MS whenever RETRY_FREE_BYTES are free.
+ * 2. Otherwise `onFull` is called. Free space is then checked every RETRY_MS, and the write is retried once
+ *    RETRY_FREE_BYTES are free.
  *
  * The wait has no timeout, because a write cannot be abandoned, but the thread can be terminated. Other errors are
  * rethrown: after a failed fsync, the disk's contents are unknown.
@@ -28,30 +29,30 @@ export type DiskFullOptions = {
 };
 
 /** Runs `write`, retrying for as long as the file system of `dir` is full. A failed `write` must have no effect. */
-export function retryWhileDiskFull<T>(dir: string, room: DiskFullOptions, write: () => T): T {
+export function retryWhileDiskFull<T>(dir: string, options: DiskFullOptions, write: () => T): T {
   try {
     return write();
   } catch (error) {
     if (!isDiskFull(error)) throw error;
   }
-  const { ballastPath, freeBytes = freeBytesOf, wait = Bun.sleepSync, onFull } = room;
-  let isTold = false;
-  let mayTry = ballastPath !== undefined && existsSync(ballastPath);
-  if (mayTry && ballastPath !== undefined) rmSync(ballastPath, { force: true });
+  const { ballastPath, freeBytes = freeBytesOf, wait = Bun.sleepSync, onFull } = options;
+  let isReported = false;
+  let shouldRetry = ballastPath !== undefined && existsSync(ballastPath);
+  if (shouldRetry && ballastPath !== undefined) rmSync(ballastPath, { force: true });
   try {
     for (;;) {
       try {
-        if (mayTry) return write();
+        if (shouldRetry) return write();
       } catch (error) {
         if (!isDiskFull(error)) throw error;
       }
-      if (!isTold) onFull?.(true);
-      isTold = true;
+      if (!isReported) onFull?.(true);
+      isReported = true;
       wait(RETRY_MS);
-      mayTry = freeBytes(dir) >= RETRY_FREE_BYTES;
+      shouldRetry = freeBytes(dir) >= RETRY_FREE_BYTES;
     }
   } finally {
-    if (isTold) onFull?.(false);
+    if (isReported) onFull?.(false);
   }
 }
 

@@ -22,20 +22,20 @@ export function migrate(
   options: { path: string; version: number; steps: readonly MigrationStep[] },
 ): void {
   const { path, version, steps } = options;
-  const found = readUserVersion(db);
-  if (found === version) return;
+  const fileVersion = readUserVersion(db);
+  if (fileVersion === version) return;
   const oldest = steps[0]?.from ?? version;
-  if (found > version || found < oldest) {
-    const known = oldest === version ? `${version}` : `${oldest} to ${version}`;
+  if (fileVersion > version || fileVersion < oldest) {
+    const supported = oldest === version ? `${version}` : `${oldest} to ${version}`;
     throw unsupportedFormatError(
-      `Cannot open "${path}": its format is version ${found}, but this version of shoal reads ${known}; start the version that wrote it`,
+      `Cannot open "${path}": its format is version ${fileVersion}, but this version of shoal reads ${supported}; start the version that wrote it`,
     );
   }
   db.run("BEGIN IMMEDIATE");
   try {
-    for (let at = found; at < version; at++) {
-      const step = steps.find(({ from }) => from === at);
-      assert(step, `No migration from version ${at} of "${path}"`);
+    for (let current = fileVersion; current < version; current++) {
+      const step = steps.find(({ from }) => from === current);
+      assert(step, `No migration from version ${current} of "${path}"`);
       step.change(db);
     }
     db.run(`PRAGMA user_version = ${version}`);

@@ -15,7 +15,7 @@ const CIPHER = "aes-256-gcm";
 const VERSION = 1;
 const SALT_BYTES = 16;
 const COUNTER_BYTES = 8;
-const HEAD_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
+const HEADER_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
 /**
@@ -24,7 +24,7 @@ const KEY_BYTES = 32;
  */
 const SALTS_MAX = 256;
 /** The prefix of encrypted text. Plaintext values are JSON, which never starts with it. */
-const TEXT_MARK = FORMAT_MARKERS.sealedRow;
+const TEXT_PREFIX = FORMAT_MARKERS.sealedRow;
 
 export type RowSealer = {
   /** Identifies the key without revealing it. */
@@ -43,56 +43,59 @@ export type RowSealer = {
 };
 
 export function isSealedText(stored: string): boolean {
-  return stored.startsWith(TEXT_MARK);
+  return stored.startsWith(TEXT_PREFIX);
 }
 
-/** Creates a sealer with a fresh salt from a 32-byte key. Create one each time a file is opened. */
+/**
+ * Creates the cipher that encrypts and decrypts stored rows, from a 32-byte key and a fresh salt. Create a new one each
+ * time a file is opened.
+ */
 export function createRowSealer(key: Uint8Array): RowSealer {
   const derive = (salt: Uint8Array, label: string) =>
     Buffer.from(hkdfSync("sha256", key, salt, label, KEY_BYTES));
   const tokenKey = derive(new Uint8Array(0), KDF_LABELS.storageNames);
   const ownSalt = randomBytes(SALT_BYTES);
   const ownKey = derive(ownSalt, KDF_LABELS.storageRows);
-  const known = new Map<string, Uint8Array>([[ownSalt.toString("hex"), ownKey]]);
+  const keysBySalt = new Map<string, Uint8Array>([[ownSalt.toString("hex"), ownKey]]);
   let counter = 0n;
 
   const keyOf = (salt: Buffer): Uint8Array => {
     const id = salt.toString("hex");
-    const found = known.get(id);
-    if (found) return found;
+    const cached = keysBySalt.get(id);
+    if (cached) return cached;
     const derived = derive(salt, KDF_LABELS.storageRows);
-    if (known.size >= SALTS_MAX) known.clear();
-    known.set(id, derived);
+    if (keysBySalt.size >= SALTS_MAX) keysBySalt.clear();
+    keysBySalt.set(id, derived);
     return derived;
   };
-  const nonceOf = (head: Buffer): Buffer => {
+  const nonceOf = (header: Buffer): Buffer => {
     const nonce = Buffer.alloc(12);
-    head.copy(nonce, 4, 1 + SALT_BYTES, HEAD_BYTES);
+    header.copy(nonce, 4, 1 + SALT_BYTES, HEADER_BYTES);
     return nonce;
   };
   const sealer: RowSealer = {
     keyId: derive(new Uint8Array(0), KDF_LABELS.storageKeyId).toString("hex").slice(0, 16),
     seal: (context, plain) => {
-      const head = Buffer.alloc(HEAD_BYTES);
-      head[0] = VERSION;
-      ownSalt.copy(head, 1);
-      head.writeBigUInt64BE(counter++, 1 + SALT_BYTES);
-      const cipher = createCipheriv(CIPHER, ownKey, nonceOf(head));
+      const header = Buffer.alloc(HEADER_BYTES);
+      header[0] = VERSION;
+      ownSalt.copy(header, 1);
+      header.writeBigUInt64BE(counter++, 1 + SALT_BYTES);
+      const cipher = createCipheriv(CIPHER, ownKey, nonceOf(header));
       cipher.setAAD(Buffer.from(context));
       const body = cipher.update(plain);
       cipher.final();
-      return Buffer.concat([head, body, cipher.getAuthTag()]);
+      return Buffer.concat([header, body, cipher.getAuthTag()]);
     },
     open: (context, sealed) => {
       const bytes = Buffer.from(sealed.buffer, sealed.byteOffset, sealed.byteLength);
       const end = bytes.length - TAG_BYTES;
-      if (end < HEAD_BYTES || bytes[0] !== VERSION) throw decryptionError(context);
+      if (end < HEADER_BYTES || bytes[0] !== VERSION) throw decryptionError(context);
       try {
         const salt = bytes.subarray(1, 1 + SALT_BYTES);
         const decipher = createDecipheriv(CIPHER, keyOf(salt), nonceOf(bytes));
         decipher.setAAD(Buffer.from(context));
         decipher.setAuthTag(bytes.subarray(end));
-        const plain = decipher.update(bytes.subarray(HEAD_BYTES, end));
+        const plain = decipher.update(bytes.subarray(HEADER_BYTES, end));
         decipher.final();
         return plain;
       } catch (cause) {
@@ -100,10 +103,10 @@ export function createRowSealer(key: Uint8Array): RowSealer {
       }
     },
     sealText: (context, text) =>
-      TEXT_MARK + Buffer.from(sealer.seal(context, Buffer.from(text))).toString("base64"),
+      TEXT_PREFIX + Buffer.from(sealer.seal(context, Buffer.from(text))).toString("base64"),
     openText: (context, stored) => {
       if (!isSealedText(stored)) throw decryptionError(context);
-      const sealed = Buffer.from(stored.slice(TEXT_MARK.length), "base64");
+      const sealed = Buffer.from(stored.slice(TEXT_PREFIX.length), "base64");
       return Buffer.from(sealer.open(context, sealed)).toString();
     },
     tokenOf: (name) => createHmac("sha256", tokenKey).update(name).digest("base64url").slice(0, 22),

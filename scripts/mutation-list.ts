@@ -40,8 +40,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "acknowledged before it is durable",
     simulator: "raft",
     file: "core/raft/raft.ts",
-    find: "    (isEarly ? messagesBefore : messagesAfter).push(outgoing);",
-    replace: "    (isEarly || true ? messagesBefore : messagesAfter).push(outgoing);",
+    find: "    (canSendBeforePersist ? messagesBefore : messagesAfter).push(outgoing);",
+    replace: "    (canSendBeforePersist || true ? messagesBefore : messagesAfter).push(outgoing);",
   },
   {
     name: "leader counts itself before its own disk",
@@ -110,7 +110,7 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "snapshot without its membership",
     simulator: "raft",
     file: "core/raft/raft.ts",
-    find: "  const { configuration } = configurationAt(log, taken.index);",
+    find: "  const { configuration } = configurationAt(log, stored.index);",
     replace: "  const { configuration } = configurationAt(log, log.base.index);",
   },
   {
@@ -173,9 +173,9 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a former member is heard as a leader",
     simulator: "raft",
     file: "core/raft/raft.ts",
-    find: "  const isTaken = isSenderAccepted(raft, from, message.type);",
+    find: "  const isAccepted = isSenderAccepted(raft, from, message.type);",
     replace:
-      "  const isTaken = isSenderAccepted(raft, from, message.type) || from !== raft.nodeId;",
+      "  const isAccepted = isSenderAccepted(raft, from, message.type) || from !== raft.nodeId;",
   },
   {
     name: "a manager that was named is heard although the log has its removal",
@@ -225,16 +225,16 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a reported status may move back",
     simulator: "cluster",
     file: "core/store/refusals.ts",
-    find: "  if ((to > from && !isEnded) || (to === from && status.atMs >= task.status.atMs)) return undefined;",
-    replace: "  if (to > from || status.atMs >= 0 || isEnded) return undefined;",
+    find: "  if ((to > from && !isDead) || (to === from && status.atMs >= task.status.atMs)) return undefined;",
+    replace: "  if (to > from || status.atMs >= 0 || isDead) return undefined;",
   },
   {
     name: "an address is free while the container still runs",
     simulator: "cluster",
     file: "core/store/claims.ts",
-    find: "  if (isTaskDead(task.status.state)) return false;\n  const isGivenUp",
+    find: "  if (isTaskDead(task.status.state)) return false;\n  const isShuttingDown",
     replace:
-      '  if (isTaskDead(task.status.state) || task.desiredState === "shutdown") return false;\n  const isGivenUp',
+      '  if (isTaskDead(task.status.state) || task.desiredState === "shutdown") return false;\n  const isShuttingDown',
   },
   {
     name: "apply takes the time of its own host",

@@ -1,12 +1,12 @@
 /**
  * IPv6 subnets and addresses for overlay networks.
  *
- * IPv6 addresses are derived from IPv4 addresses, not allocated. The holder of the n-th IPv4 address gets the n-th IPv6
- * address. The results are unique because the IPv6 subnet is at least as large. Each IPv6 address is held, reused and
- * pinned together with its IPv4 address.
+ * IPv6 addresses are not allocated separately. A task or service that has the n-th address of the IPv4 subnet also gets
+ * the n-th address of the IPv6 subnet. This always works, because the IPv6 subnet is at least as large. The two
+ * addresses are reserved and released together.
  *
- * If the n-th IPv6 address is the IPv6 gateway, the position of the IPv4 gateway is used instead of n. That position is
- * never allocated.
+ * If the n-th IPv6 address is the IPv6 gateway, the offset of the IPv4 gateway is used instead of n. No task or service
+ * has that offset.
  */
 import { assert } from "../assert.ts";
 import { ClusterError } from "../errors.ts";
@@ -29,8 +29,8 @@ export type ChosenSubnet6 = { subnet6: string; gateway6: string };
 export function clusterPrefix6(clusterId: string): string {
   let bits = 0;
   // The cluster ID is random, so 40 bits derived from it serve as the global ID, and nothing has to be stored.
-  for (let place = 0; place < clusterId.length; place += 1) {
-    bits = (bits * 36 + (clusterId.codePointAt(place) ?? 0)) % 2 ** 40;
+  for (let position = 0; position < clusterId.length; position += 1) {
+    bits = (bits * 36 + (clusterId.codePointAt(position) ?? 0)) % 2 ** 40;
   }
   return `${formatAddress6(((0xfdn << 40n) | BigInt(bits)) << 80n)}/48`;
 }
@@ -45,7 +45,11 @@ export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
   const prefix = clusterPrefix6(cluster.id);
   const range = parseCidr6(prefix);
   assert(range !== undefined, `"${prefix}" is not an IPv6 prefix`);
-  const taken = [MESH_POOL6, ...usedSubnets6(view).map(({ subnet }) => subnet), ...orphans6(view)]
+  const taken = [
+    MESH_POOL6,
+    ...usedSubnets6(view).map(({ subnet }) => subnet),
+    ...orphanedAddresses6(view),
+  ]
     .flatMap((text) => parseCidr6(text) ?? [])
     .filter(({ first, last }) => first <= range.last && last >= range.first);
   for (let number = 0; number < SUBNETS_MAX; number += 1) {
@@ -61,30 +65,30 @@ export function chooseSubnet6(view: ClusterView): ChosenSubnet6 {
 }
 
 /**
- * Validates a user-specified IPv6 subnet. It must be at least as large as `subnet`, the network's IPv4 subnet. Returns
- * it in canonical form with its gateway, which defaults to the first address.
+ * Validates a user-specified IPv6 subnet, and returns it in canonical form with its gateway. The default gateway is the
+ * first address. The IPv6 subnet must be at least as large as the network's IPv4 subnet (`request.subnet`).
  * @throws {ClusterError} with code `invalid-argument` if the subnet is unusable or does not contain the gateway.
- * @throws {ClusterError} with code `failed-precondition` if it overlaps another network or the nodes' own overlay
- * range.
+ * @throws {ClusterError} with code `failed-precondition` if it overlaps another network or the range reserved for the
+ * nodes' own addresses.
  */
 export function validateSubnet6(
   view: ClusterView,
-  wish: { subnet6: string; gateway6?: string; subnet: string },
+  request: { subnet6: string; gateway6?: string; subnet: string },
 ): ChosenSubnet6 {
-  const refuse = (why: string): never => {
-    throw new ClusterError("invalid-argument", `invalid subnet ${wish.subnet6} : ${why}`);
+  const throwInvalid = (reason: string): never => {
+    throw new ClusterError("invalid-argument", `invalid subnet ${request.subnet6} : ${reason}`);
   };
-  const range = parseCidr6(wish.subnet6) ?? refuse("not an IPv6 CIDR");
+  const range = parseCidr6(request.subnet6) ?? throwInvalid("not an IPv6 CIDR");
   const { prefixLength } = range;
-  const lengthMax = prefixLengthMax(wish.subnet);
+  const lengthMax = prefixLengthMax(request.subnet);
   if (prefixLength < PREFIX_LENGTH_MIN || prefixLength > lengthMax) {
-    refuse(
-      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (the IPv6 subnet needs at least as many addresses as the IPv4 subnet ${wish.subnet})`,
+    throwInvalid(
+      `the prefix length is ${prefixLength}, choose one from ${PREFIX_LENGTH_MIN} to ${lengthMax} (the IPv6 subnet needs at least as many addresses as the IPv4 subnet ${request.subnet})`,
     );
   }
-  const isIn = (block: string) => cidrs6Overlap(wish.subnet6, block);
-  if (isIn("fe80::/10") || isIn("ff00::/8") || isIn("::/96")) {
-    refuse("link-local, multicast and loopback addresses cannot be used for a network");
+  const overlaps = (block: string) => cidrs6Overlap(request.subnet6, block);
+  if (overlaps("fe80::/10") || overlaps("ff00::/8") || overlaps("::/96")) {
+    throwInvalid("link-local, multicast and loopback addresses cannot be used for a network");
   }
   const subnet6 = `${formatAddress6(range.first)}/${prefixLength}`;
   const others = [
@@ -98,12 +102,12 @@ export function validateSubnet6(
       `invalid pool request: Pool overlaps with other one on this address space: ${subnet6} and ${other.subnet} of ${other.name}`,
     );
   }
-  if (!wish.gateway6) return { subnet6, gateway6: formatAddress6(range.first + 1n) };
-  const gateway = parseAddress6(wish.gateway6.split("/")[0] ?? "");
+  if (!request.gateway6) return { subnet6, gateway6: formatAddress6(range.first + 1n) };
+  const gateway = parseAddress6(request.gateway6.split("/")[0] ?? "");
   if (gateway === undefined || gateway <= range.first || gateway > range.last) {
     throw new ClusterError(
       "invalid-argument",
-      `no matching subnet for gateway ${wish.gateway6}: choose an address within ${subnet6}`,
+      `no matching subnet for gateway ${request.gateway6}: choose an address within ${subnet6}`,
     );
   }
   return { subnet6, gateway6: formatAddress6(gateway) };
@@ -119,7 +123,7 @@ function usedSubnets6(view: ClusterView): { name: string; subnet: string }[] {
  * Returns the IPv6 addresses that tasks still hold on removed networks. New subnets must avoid them, because the
  * removed network's bridge may still exist on the task's node.
  */
-function orphans6(view: ClusterView): string[] {
+function orphanedAddresses6(view: ClusterView): string[] {
   return view
     .tasks()
     .filter(holdsAddresses)
@@ -145,11 +149,11 @@ export function address6Of(network: Network, address: string): string | undefine
     "A stored subnet or address cannot be parsed",
   );
   assert(value >= range.first && value <= range.last, `${address} is outside ${subnet}`);
-  const own = range6.first + BigInt(value - range.first);
-  const isGateway = gateway6 !== undefined && parseAddress6(gateway6) === own;
-  if (!isGateway) return formatAddress6(own);
-  const place = parseIpv4(gateway ?? "") ?? range.first + 1;
-  return formatAddress6(range6.first + BigInt(place - range.first));
+  const derived = range6.first + BigInt(value - range.first);
+  const isGateway = gateway6 !== undefined && parseAddress6(gateway6) === derived;
+  if (!isGateway) return formatAddress6(derived);
+  const gatewayValue = parseIpv4(gateway ?? "") ?? range.first + 1;
+  return formatAddress6(range6.first + BigInt(gatewayValue - range.first));
 }
 
 /** Returns `{ address6 }`, or an empty object if the network has no IPv6, for spreading into another object. */

@@ -50,7 +50,7 @@ export const planAllocation: Planner = (input) => {
   if (services.length === 0 && tasks.length === 0) return closeDraft(draft);
 
   const pools = openAddressPools(input.view);
-  const kept = reserveAddresses(input.view, pools);
+  const reserved = reserveAddresses(input.view, pools);
   const ports = openPortTable(input.view);
   const results = new Map<string, ServiceEndpoint | string>();
   for (const service of services) {
@@ -62,9 +62,9 @@ export const planAllocation: Planner = (input) => {
     const endpoint = results.get(service.id) ?? service.endpoint;
     const problem =
       typeof endpoint === "object"
-        ? allocateTask(draft, task, endpoint, { pools, kept })
+        ? allocateTask(draft, task, endpoint, { pools, reserved })
         : endpoint;
-    if (problem !== undefined) refuse(draft, task, problem);
+    if (problem !== undefined) failTaskAllocation(draft, task, problem);
   }
   return closeDraft(draft);
 };
@@ -77,7 +77,7 @@ function allocateService(
   portTable: PortTable,
 ): ServiceEndpoint | string {
   const ports = allocatePorts(portTable, service);
-  if (typeof ports === "string") return report(draft, service, ports);
+  if (typeof ports === "string") return reportServiceError(draft, service, ports);
   const mode = service.spec.EndpointSpec?.Mode ?? "vip";
   const endpoint: ServiceEndpoint = {
     specVersion: service.specVersion,
@@ -87,20 +87,24 @@ function allocateService(
   };
   const isPublished = ports.some((port) => port.PublishMode === "ingress");
   const networks = mode === "vip" ? overlaysOf(draft.view, service.spec.TaskTemplate) : [];
-  if (typeof networks === "string") return report(draft, service, networks);
+  if (typeof networks === "string") return reportServiceError(draft, service, networks);
   const ingress = isPublished && mode === "vip" ? ingressOf(draft.view) : undefined;
   if (ingress && !networks.includes(ingress)) networks.push(ingress);
 
   const taken: { pool: AddressPool; address: string }[] = [];
   for (const network of networks) {
-    const kept = service.endpoint?.virtualIps.find((vip) => vip.networkId === network.id);
+    const existingVip = service.endpoint?.virtualIps.find((vip) => vip.networkId === network.id);
     const pool = pools.get(network.id);
-    const address = kept?.address ?? (pool && takeAddress(pool));
+    const address = existingVip?.address ?? (pool && takeAddress(pool));
     if (address === undefined) {
       for (const item of taken) releaseAddress(item.pool, item.address);
-      return report(draft, service, pool ? explainExhaustion(pool) : withoutSubnet(network));
+      return reportServiceError(
+        draft,
+        service,
+        pool ? explainExhaustion(pool) : noSubnetMessage(network),
+      );
     }
-    if (!kept && pool) taken.push({ pool, address });
+    if (!existingVip && pool) taken.push({ pool, address });
     endpoint.virtualIps.push({
       networkId: network.id,
       address,
@@ -118,31 +122,31 @@ function allocateTask(
   draft: PlanDraft,
   task: Task,
   endpoint: ServiceEndpoint,
-  { pools, kept }: { pools: Pools; kept: ReservedAddresses },
+  { pools, reserved }: { pools: Pools; reserved: ReservedAddresses },
 ): string | undefined {
-  const wanted = attachmentsOf(draft.view, task, endpoint);
-  if (typeof wanted === "string") return wanted;
-  const fixed = takeFixedAddresses(draft.view, task.spec, kept);
-  if (typeof fixed === "string") return fixed;
-  const slots = takeSlotAddresses(draft, task, { pools, kept });
-  if (typeof slots === "string") return slots;
+  const attachments = attachmentsOf(draft.view, task, endpoint);
+  if (typeof attachments === "string") return attachments;
+  const staticAddresses = takeFixedAddresses(draft.view, task.spec, reserved);
+  if (typeof staticAddresses === "string") return staticAddresses;
+  const slotAddresses = takeSlotAddresses(draft, task, { pools, reserved });
+  if (typeof slotAddresses === "string") return slotAddresses;
   const networks: TaskNetwork[] = [];
   const taken: { pool: AddressPool; address: string }[] = [];
-  for (const { network, aliases } of wanted) {
+  for (const { network, aliases } of attachments) {
     if (!isOverlay(network)) {
       networks.push({ networkId: network.id, aliases });
       continue;
     }
-    const given = fixed.get(network.id) ?? slots.get(network.id);
-    if (given !== undefined) {
-      networks.push(taskNetworkOf(network, given, aliases));
+    const reservedAddress = staticAddresses.get(network.id) ?? slotAddresses.get(network.id);
+    if (reservedAddress !== undefined) {
+      networks.push(taskNetworkOf(network, reservedAddress, aliases));
       continue;
     }
     const pool = pools.get(network.id);
     const address = pool && takeAddress(pool);
     if (pool === undefined || address === undefined) {
       for (const item of taken) releaseAddress(item.pool, item.address);
-      return pool ? explainExhaustion(pool) : withoutSubnet(network);
+      return pool ? explainExhaustion(pool) : noSubnetMessage(network);
     }
     taken.push({ pool, address });
     networks.push(taskNetworkOf(network, address, aliases));
@@ -171,24 +175,25 @@ function attachmentsOf(
   const slotName = slotNameOf(task);
   for (const { Target, Aliases } of task.spec.Networks ?? []) {
     const network = view.network(Target) ?? view.networkByName(Target);
-    if (network === undefined) return notFound(Target);
+    if (network === undefined) return notFoundMessage(Target);
     if (attachments.some((other) => other.network === network)) continue;
     // A stateful task also gets `<alias>-<slot>` for each alias. On overlay networks shoal's DNS server derives these
     // names itself; on other networks they must be passed to the Docker Engine.
     const slotAliases = isOverlay(network)
       ? []
-      : (Aliases ?? []).map((one) => `${one}-${task.slot}`);
-    const own = slotName === undefined || network.predefined ? [] : [slotName, ...slotAliases];
-    attachments.push({ network, aliases: [...(Aliases ?? []), ...own] });
+      : (Aliases ?? []).map((alias) => `${alias}-${task.slot}`);
+    const extraAliases =
+      slotName === undefined || network.predefined ? [] : [slotName, ...slotAliases];
+    attachments.push({ network, aliases: [...(Aliases ?? []), ...extraAliases] });
   }
   const isPublished = endpoint.ports.some((port) => port.PublishMode === "ingress");
-  const hasWayOut = attachments.some(
+  const hasExternalRoute = attachments.some(
     ({ network }) =>
       (isOverlay(network) && !network.spec.Internal) ||
       // A container on the `host` or `none` network cannot join other networks.
       (network.predefined && network.spec.Driver !== "bridge"),
   );
-  const ingress = isPublished && !hasWayOut ? ingressOf(view) : undefined;
+  const ingress = isPublished && !hasExternalRoute ? ingressOf(view) : undefined;
   if (ingress && !attachments.some((other) => other.network === ingress)) {
     attachments.push({ network: ingress, aliases: [] });
   }
@@ -200,7 +205,7 @@ function overlaysOf(view: ClusterView, spec: TaskSpec): Network[] | string {
   const networks = new Set<Network>();
   for (const { Target } of spec.Networks ?? []) {
     const network = view.network(Target) ?? view.networkByName(Target);
-    if (network === undefined) return notFound(Target);
+    if (network === undefined) return notFoundMessage(Target);
     if (isOverlay(network)) networks.add(network);
   }
   return [...networks];
@@ -214,20 +219,20 @@ function ingressOf(view: ClusterView): Network | undefined {
   return view.networks().find((network) => network.spec.Ingress);
 }
 
-function notFound(target: string): string {
+function notFoundMessage(target: string): string {
   return `network ${target} not found: create it, or remove it from the service`;
 }
 
-function withoutSubnet(network: Network): string {
+function noSubnetMessage(network: Network): string {
   return `network "${network.spec.Name}" has no subnet: remove it and create it again`;
 }
 
-function report(draft: PlanDraft, service: Service, message: string): string {
+function reportServiceError(draft: PlanDraft, service: Service, message: string): string {
   draft.reasons.push({ objectId: service.id, message });
   return message;
 }
 
-function refuse(draft: PlanDraft, task: Task, err: string): void {
+function failTaskAllocation(draft: PlanDraft, task: Task, err: string): void {
   draft.reasons.push({ objectId: task.id, message: err });
   if (task.status.err === err) return;
   updateTask(draft, task, { status: { ...task.status, atMs: draft.nowMs, err } });

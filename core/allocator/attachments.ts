@@ -30,8 +30,8 @@ export type AttachmentRequest = {
 
 /**
  * Plans a standalone container's attachment to a network, and returns the network and the attachment to create. If
- * concurrent requests choose the same address, `apply` rejects the second. On a local-scope network, all of a node's
- * containers share one attachment, so an existing one may be returned (`isNew` is false).
+ * concurrent requests choose the same address, the store rejects the second. On a local-scope network, all of a node's
+ * containers share one attachment, so an existing attachment may be returned (`isNew` is false).
  * @throws {ClusterError} with one of these codes:
  * - `not-found` if the network is unknown;
  * - `forbidden` if the network is not attachable;
@@ -57,39 +57,49 @@ export function planAttachment(
     );
   }
   const node = view.node(request.nodeId);
-  const lack = node && isEncrypted(network) ? whyCannotEncrypt(node) : undefined;
-  if (lack !== undefined) {
+  const encryptionProblem = node && isEncrypted(network) ? whyCannotEncrypt(node) : undefined;
+  if (encryptionProblem !== undefined) {
     throw new ClusterError(
       "failed-precondition",
-      `Could not attach to network ${spec.Name}: it is encrypted, and this node cannot encrypt (${lack})`,
+      `Could not attach to network ${spec.Name}: it is encrypted, and this node cannot encrypt (${encryptionProblem})`,
     );
   }
-  const held = view.attachments().filter(({ nodeId }) => nodeId === request.nodeId).length;
-  if (held >= ATTACHMENTS_PER_NODE_MAX) {
+  const attachmentCount = view
+    .attachments()
+    .filter(({ nodeId }) => nodeId === request.nodeId).length;
+  if (attachmentCount >= ATTACHMENTS_PER_NODE_MAX) {
     throw new ClusterError(
       "busy",
-      `Cannot attach to network ${spec.Name}: this node's containers already hold ${held} addresses, and the limit is ${ATTACHMENTS_PER_NODE_MAX}; remove unused containers`,
+      `Cannot attach to network ${spec.Name}: this node's containers already hold ${attachmentCount} addresses, and the limit is ${ATTACHMENTS_PER_NODE_MAX}; remove unused containers`,
     );
   }
   const { nodeId, name, aliases } = request;
   if (isNodeLocal(network)) {
-    const known = view
+    const existing = view
       .attachments()
       .find((other) => other.nodeId === nodeId && other.networkId === network.id);
-    const fresh = { id: newId(random), nodeId, networkId: network.id, address: "", name, aliases };
-    return { network, object: known ?? fresh, isNew: known === undefined };
+    const created = {
+      id: newId(random),
+      nodeId,
+      networkId: network.id,
+      address: "",
+      name,
+      aliases,
+    };
+    return { network, object: existing ?? created, isNew: existing === undefined };
   }
   const pools = openAddressPools(view);
   reserveAddresses(view, pools);
   const pool = pools.get(network.id);
-  const wanted = request.address;
+  const requestedAddress = request.address;
   const address =
-    pool && (wanted === undefined ? takeAddress(pool) : takeGivenAddress(pool, wanted));
+    pool &&
+    (requestedAddress === undefined ? takeAddress(pool) : takeGivenAddress(pool, requestedAddress));
   if (!pool || address === undefined) {
-    const why = pool
+    const message = pool
       ? explainExhaustion(pool)
       : `network "${spec.Name}" has no subnet: remove it and create it again`;
-    throw new ClusterError("failed-precondition", why);
+    throw new ClusterError("failed-precondition", message);
   }
   const object = {
     id: newId(random),
@@ -109,8 +119,8 @@ export function findForWorker(view: ClusterView, ref: string): Network | undefin
   const exact =
     networks.find(({ id }) => id === ref) ?? networks.find(({ spec }) => spec.Name === ref);
   if (exact || ref === "") return exact;
-  const begun = networks.filter(({ id }) => id.startsWith(ref));
-  return begun.length === 1 ? begun[0] : undefined;
+  const prefixMatches = networks.filter(({ id }) => id.startsWith(ref));
+  return prefixMatches.length === 1 ? prefixMatches[0] : undefined;
 }
 
 /** Removes the attachments of nodes that are no longer in the cluster. */

@@ -1,8 +1,8 @@
 /**
- * Static addresses that a service requests (ContainerOptions.Addresses).
+ * Static IP addresses that a service requests (ContainerOptions.Addresses).
  *
- * 1. While no task holds such an address, it stays reserved for the service, so a restarted task gets it back.
- * 2. An address is never taken away from its holder, whether a task or a VIP. A task on a down node may still be
+ * 1. While no task holds a static address, it stays reserved for the service, so a restarted task gets it back.
+ * 2. An address is never taken away from a task or a virtual IP that holds it. A task on a down node may still be
  *    running, so its address is not reused until the node returns or is removed.
  */
 import { ClusterError } from "../errors.ts";
@@ -15,8 +15,8 @@ import type { ClusterView } from "../store/view.ts";
 import type { AddressPool } from "./ipam.ts";
 
 /**
- * The addresses reserved for a service or slot that are still free in this allocator run. Each entry is `<network
- * id>/<address>`.
+ * The IP addresses that are reserved for a service or a stateful replica, and that no task holds yet. Each entry has
+ * the form `<network id>/<address>`.
  */
 export type ReservedAddresses = Set<string>;
 
@@ -25,14 +25,17 @@ type Fixed = { network: Network; address: string };
 /** Returns the spec's static addresses, or an error message if one is for a network that the service is not on. */
 function fixedAddresses(view: ClusterView, spec: TaskSpec): Fixed[] | string {
   const fixed: Fixed[] = [];
-  const wanted = spec.ContainerSpec.EngineOptions?.Addresses;
-  if (!wanted) return fixed;
+  const requested = spec.ContainerSpec.EngineOptions?.Addresses;
+  if (!requested) return fixed;
   const overlays = (spec.Networks ?? [])
     .map(({ Target }) => view.network(Target) ?? view.networkByName(Target))
-    .filter((one) => one !== undefined && !one.predefined && one.spec.Driver === "overlay");
-  for (const [name, address] of Object.entries(wanted)) {
+    .filter(
+      (candidate) =>
+        candidate !== undefined && !candidate.predefined && candidate.spec.Driver === "overlay",
+    );
+  for (const [name, address] of Object.entries(requested)) {
     const network = overlays.find(
-      (one) => name === "" || one?.id === name || one?.spec.Name === name,
+      (candidate) => name === "" || candidate?.id === name || candidate?.spec.Name === name,
     );
     if (!network) {
       return `Cannot assign address ${address}: the service is not attached to ${name === "" ? "an overlay network" : `network "${name}"`}`;
@@ -47,45 +50,45 @@ export function reserveFixedAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
 ): ReservedAddresses {
-  const kept: ReservedAddresses = new Set();
+  const reserved: ReservedAddresses = new Set();
   for (const service of view.services()) {
     const fixed = fixedAddresses(view, service.spec.TaskTemplate);
     if (typeof fixed === "string") continue;
     for (const { network, address } of fixed) {
-      reserveAddress(pools.get(network.id), address, kept);
+      reserveAddress(pools.get(network.id), address, reserved);
     }
   }
-  return kept;
+  return reserved;
 }
 
 /** Reserves an address in the pool, unless it is invalid or already in use. */
 export function reserveAddress(
   pool: AddressPool | undefined,
   address: string,
-  kept: ReservedAddresses,
+  reserved: ReservedAddresses,
 ): void {
   const value = parseIpv4(address);
   if (!pool || value === undefined || !isUsable(pool, value) || pool.used.has(value)) return;
   pool.used.add(value);
-  kept.add(`${pool.network.id}/${address}`);
+  reserved.add(`${pool.network.id}/${address}`);
 }
 
 /**
- * Claims the spec's static IP addresses by removing them from `kept`, the set of reserved addresses. Returns them by
- * network ID, or returns an error message if one is already in use.
+ * Claims the spec's static IP addresses by removing them from `reserved`. Returns them by network ID, or returns an
+ * error message if an address is already in use.
  */
 export function takeFixedAddresses(
   view: ClusterView,
   spec: TaskSpec,
-  kept: ReservedAddresses,
+  reserved: ReservedAddresses,
 ): Map<string, string> | string {
   const fixed = fixedAddresses(view, spec);
   if (typeof fixed === "string") return fixed;
   for (const { network, address } of fixed) {
-    if (kept.has(`${network.id}/${address}`)) continue;
-    return `address ${address} of network "${network.spec.Name}" belongs to ${holderOf(view, network, address)}; wait until it is free, or choose another address`;
+    if (reserved.has(`${network.id}/${address}`)) continue;
+    return `address ${address} of network "${network.spec.Name}" belongs to ${describeHolder(view, network, address)}; wait until it is free, or choose another address`;
   }
-  for (const { network, address } of fixed) kept.delete(`${network.id}/${address}`);
+  for (const { network, address } of fixed) reserved.delete(`${network.id}/${address}`);
   return new Map(fixed.map(({ network, address }) => [network.id, address]));
 }
 
@@ -93,29 +96,35 @@ function isUsable(pool: AddressPool, value: number): boolean {
   return value >= pool.range.first && value <= pool.range.last && value !== pool.gateway;
 }
 
-function holderOf(view: ClusterView, network: Network, address: string): string {
-  const isIt = (one: { networkId: string; address?: string }) =>
-    one.networkId === network.id && one.address === address;
-  const task = view.tasks().find((one) => holdsAddresses(one) && one.networks?.some(isIt));
+function describeHolder(view: ClusterView, network: Network, address: string): string {
+  const hasAddress = (entry: { networkId: string; address?: string }) =>
+    entry.networkId === network.id && entry.address === address;
+  const task = view
+    .tasks()
+    .find((candidate) => holdsAddresses(candidate) && candidate.networks?.some(hasAddress));
   if (task) {
     const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
     const isDown = node?.status.state === "down";
     return `task ${taskName(task)}${isDown ? " (on a node that is down; docker node rm releases the address)" : ""}`;
   }
   for (const service of view.services()) {
-    if (service.endpoint?.virtualIps.some((vip) => isIt(vip)))
+    if (service.endpoint?.virtualIps.some((vip) => hasAddress(vip)))
       return `service ${service.spec.Name}`;
-    const slot = slotWith(service, network, address);
+    const slot = describeSlotHolding(service, network, address);
     if (slot !== undefined) return slot;
   }
   return "another";
 }
 
 /**
- * Describes the slot of this service that has reserved the address, for error messages. Returns undefined if no slot
- * has reserved it.
+ * Finds the slot (replica) of a stateful service that has reserved the address, and describes it for an error message.
+ * Returns undefined if there is no such slot.
  */
-function slotWith({ spec, slots }: Service, network: Network, address: string): string | undefined {
+function describeSlotHolding(
+  { spec, slots }: Service,
+  network: Network,
+  address: string,
+): string | undefined {
   for (const [slot, { addresses }] of Object.entries(slots ?? {})) {
     if (addresses?.[network.id] !== address) continue;
     return `slot ${slot} of the stateful service ${spec.Name}`;
@@ -124,14 +133,15 @@ function slotWith({ spec, slots }: Service, network: Network, address: string): 
 }
 
 /**
- * Validates a service's static addresses for the API. The spec's network references must already be resolved.
- * @throws {ClusterError} with code `invalid-argument` if an address is not usable on its network, or `in-use` if
- * another service holds it as a static address, a VIP or a slot's address.
+ * Validates a service's static IP addresses for the API. The spec's network references must already be resolved.
+ * @throws {ClusterError} with code `invalid-argument` if an address is not usable on its network.
+ * @throws {ClusterError} with code `in-use` if another service has the address as a static address, a virtual IP, or
+ * the address of a stateful replica.
  */
 export function checkFixedAddresses(
   view: ClusterView,
   spec: ServiceSpec,
-  ownId: string | undefined,
+  serviceId: string | undefined,
 ): void {
   const fixed = fixedAddresses(view, spec.TaskTemplate);
   if (typeof fixed === "string") throw new ClusterError("invalid-argument", fixed);
@@ -145,16 +155,18 @@ export function checkFixedAddresses(
       );
     }
     for (const other of view.services()) {
-      if (other.id === ownId) continue;
-      const asked = fixedAddresses(view, other.spec.TaskTemplate);
-      const isAsked =
-        typeof asked !== "string" &&
-        asked.some((one) => one.network.id === network.id && one.address === address);
+      if (other.id === serviceId) continue;
+      const otherAddresses = fixedAddresses(view, other.spec.TaskTemplate);
+      const isStatic =
+        typeof otherAddresses !== "string" &&
+        otherAddresses.some(
+          (entry) => entry.network.id === network.id && entry.address === address,
+        );
       const isVip = other.endpoint?.virtualIps.some(
         (vip) => vip.networkId === network.id && vip.address === address,
       );
-      const slot = slotWith(other, network, address);
-      if (!isAsked && !isVip && slot === undefined) continue;
+      const slot = describeSlotHolding(other, network, address);
+      if (!isStatic && !isVip && slot === undefined) continue;
       const holder = slot ?? `service ${other.spec.Name}`;
       throw new ClusterError(
         "in-use",

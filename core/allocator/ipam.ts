@@ -1,10 +1,10 @@
 /**
- * IPv4 address management (IPAM): chooses subnets for networks, and addresses for tasks and VIPs.
+ * IPv4 address management (IPAM): chooses subnets for networks, and addresses for tasks and virtual IPs.
  *
- * It keeps no state, and reads the current allocations from the view. `apply` rejects conflicts, so a choice that loses
- * a race is simply made again.
+ * This module keeps no state, and reads the current allocations from the cluster state. If two concurrent requests
+ * choose the same value, the store rejects the second, which then chooses again.
  *
- * 1. A subnet never overlaps another network or the mesh pool.
+ * 1. A subnet never overlaps another network, or the pool of the nodes' own overlay addresses (`meshPool`).
  * 2. The network, broadcast and gateway addresses are never allocated.
  * 3. Addresses are allocated round-robin, starting after the newest task's address. A released address is thus reused
  *    as late as possible, because clients and kernels may still have it cached.
@@ -52,13 +52,15 @@ export type ChosenSubnet = { subnet: string; gateway: string };
  * @throws {ClusterError} with code `failed-precondition` if the pools are exhausted.
  */
 export function chooseSubnet(source: ClusterView | SubnetSource): ChosenSubnet {
-  const given = "networks" in source ? subnetSourceOf(source) : source;
-  const { addressPools, subnetSize, used, hostAddresses = [] } = given;
+  const inputs = "networks" in source ? subnetSourceOf(source) : source;
+  const { addressPools, subnetSize, used, hostAddresses = [] } = inputs;
   // A subnet that overlaps a host's LAN would cut the host off from its neighbours. Hosts do not report their prefix
   // length, so try to avoid the /16 around each host address, then the /24.
-  const around = (length: number) => hostAddresses.map((address) => `${address}/${length}`);
+  const hostSubnets = (length: number) => hostAddresses.map((address) => `${address}/${length}`);
   const found =
-    lowestFree(given, around(16)) ?? lowestFree(given, around(24)) ?? lowestFree(given, []);
+    lowestFreeSubnet(inputs, hostSubnets(16)) ??
+    lowestFreeSubnet(inputs, hostSubnets(24)) ??
+    lowestFreeSubnet(inputs, []);
   if (found) return found;
   throw new ClusterError(
     "failed-precondition",
@@ -66,7 +68,7 @@ export function chooseSubnet(source: ClusterView | SubnetSource): ChosenSubnet {
   );
 }
 
-function lowestFree(
+function lowestFreeSubnet(
   { addressPools, subnetSize, meshPool, used }: SubnetSource,
   avoided: readonly string[],
 ): ChosenSubnet | undefined {
@@ -140,18 +142,20 @@ function usedSubnets(view: ClusterView): { name: string; subnet: string }[] {
  */
 export function validateSubnet(
   view: ClusterView,
-  wish: { subnet: string; gateway?: string; ipRange?: string },
+  request: { subnet: string; gateway?: string; ipRange?: string },
 ): ChosenSubnet & { ipRange?: string } {
-  const range = parseIpv4Block(wish.subnet);
+  const range = parseIpv4Block(request.subnet);
   if (range === undefined) {
-    const what = wish.subnet.includes(":") ? "IPv6 subnets are not supported" : "not an IPv4 CIDR";
-    throw new ClusterError("invalid-argument", `invalid subnet ${wish.subnet} : ${what}`);
+    const reason = request.subnet.includes(":")
+      ? "IPv6 subnets are not supported"
+      : "not an IPv4 CIDR";
+    throw new ClusterError("invalid-argument", `invalid subnet ${request.subnet} : ${reason}`);
   }
   const length = range.prefixLength;
   if (length < PREFIX_LENGTH_MIN || length > PREFIX_LENGTH_MAX) {
     throw new ClusterError(
       "invalid-argument",
-      `invalid subnet ${wish.subnet} : the prefix length is ${length}, choose one from ${PREFIX_LENGTH_MIN} to ${PREFIX_LENGTH_MAX}`,
+      `invalid subnet ${request.subnet} : the prefix length is ${length}, choose one from ${PREFIX_LENGTH_MIN} to ${PREFIX_LENGTH_MAX}`,
     );
   }
   const subnet = `${formatIpv4(range.first)}/${length}`;
@@ -166,37 +170,38 @@ export function validateSubnet(
       `invalid pool request: Pool overlaps with other one on this address space: ${subnet} and ${other.subnet} of ${other.name}`,
     );
   }
-  const inner = wish.ipRange === undefined ? undefined : rangeWithin(range, subnet, wish.ipRange);
-  const chosen = inner && { ipRange: `${formatIpv4(inner.first)}/${inner.prefixLength}` };
-  if (!wish.gateway) {
+  const inner =
+    request.ipRange === undefined ? undefined : rangeWithin(range, subnet, request.ipRange);
+  const rangeField = inner && { ipRange: `${formatIpv4(inner.first)}/${inner.prefixLength}` };
+  if (!request.gateway) {
     const first = Math.max(range.first + 1, inner?.first ?? 0);
-    return { subnet, gateway: formatIpv4(first), ...chosen };
+    return { subnet, gateway: formatIpv4(first), ...rangeField };
   }
-  const gateway = parseIpv4(wish.gateway.split("/")[0] ?? "");
+  const gateway = parseIpv4(request.gateway.split("/")[0] ?? "");
   if (gateway === undefined || gateway <= range.first || gateway >= range.last) {
     throw new ClusterError(
       "invalid-argument",
-      `no matching subnet for gateway ${wish.gateway}: choose an address within ${subnet}`,
+      `no matching subnet for gateway ${request.gateway}: choose an address within ${subnet}`,
     );
   }
-  return { subnet, gateway: formatIpv4(gateway), ...chosen };
+  return { subnet, gateway: formatIpv4(gateway), ...rangeField };
 }
 
 function rangeWithin(outer: Ipv4Block, subnet: string, ipRange: string): Ipv4Block {
-  const refuse = (why: string) =>
-    new ClusterError("invalid-argument", `invalid ip-range ${ipRange} : ${why}`);
+  const invalidRange = (reason: string) =>
+    new ClusterError("invalid-argument", `invalid ip-range ${ipRange} : ${reason}`);
   const range = parseIpv4Block(ipRange);
   if (range === undefined) {
-    throw refuse(
+    throw invalidRange(
       ipRange.includes(":")
         ? "IPv6 addresses are derived from the network's IPv4 addresses, so specify an IPv4 range"
         : "not an IPv4 CIDR",
     );
   }
   if (range.first < outer.first || range.last > outer.last)
-    throw refuse(`it is not within ${subnet}`);
+    throw invalidRange(`it is not within ${subnet}`);
   if (range.prefixLength > PREFIX_LENGTH_MAX) {
-    throw refuse(
+    throw invalidRange(
       `the prefix length is ${range.prefixLength}, choose one up to ${PREFIX_LENGTH_MAX}`,
     );
   }
@@ -275,14 +280,14 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
     if (range === undefined || network.predefined) continue;
     const gateway = network.gateway === undefined ? undefined : parseIpv4(network.gateway);
     const usable = { first: range.first + 1, last: range.last - 1 };
-    const chosen = dynamicRangeOf(network, usable);
+    const dynamicRange = dynamicRangeOf(network, usable);
     pools.set(network.id, {
       network,
       range: usable,
-      dynamicRange: chosen,
+      dynamicRange,
       gateway,
       used: new Set(),
-      last: chosen.first - 1,
+      last: dynamicRange.first - 1,
     });
   }
   const newest = new Map<string, Task>();
@@ -294,8 +299,8 @@ export function openAddressPools(view: ClusterView): Map<string, AddressPool> {
       if (holdsAddresses(task)) pool.used.add(value);
       // Find the newest task on the network, even if that task is dead: round-robin allocation continues after its
       // address.
-      const before = newest.get(networkId);
-      if (before === undefined || compareTasks(task, before) > 0) {
+      const previous = newest.get(networkId);
+      if (previous === undefined || compareTasks(task, previous) > 0) {
         newest.set(networkId, task);
         if (isInBlock(pool.dynamicRange, value)) pool.last = value;
       }
@@ -335,16 +340,18 @@ export function takeAddress(pool: AddressPool): string | undefined {
 }
 
 /** Returns the number of addresses available for dynamic allocation, including those in use. */
-export function poolSize({ dynamicRange: chosen, gateway }: AddressPool): number {
-  const hasGateway = gateway !== undefined && isInBlock(chosen, gateway);
-  return chosen.last - chosen.first + (hasGateway ? 0 : 1);
+export function poolSize({ dynamicRange, gateway }: AddressPool): number {
+  const hasGateway = gateway !== undefined && isInBlock(dynamicRange, gateway);
+  return dynamicRange.last - dynamicRange.first + (hasGateway ? 0 : 1);
 }
 
 /** Returns the number of free dynamic addresses. It is O(1) unless the network has an IP range. */
 export function freeCount(pool: AddressPool): number {
-  const { dynamicRange: chosen, range, used } = pool;
-  const isWhole = chosen.first === range.first && chosen.last === range.last;
-  const count = isWhole ? used.size : [...used].filter((value) => isInBlock(chosen, value)).length;
+  const { dynamicRange, range, used } = pool;
+  const isWhole = dynamicRange.first === range.first && dynamicRange.last === range.last;
+  const count = isWhole
+    ? used.size
+    : [...used].filter((value) => isInBlock(dynamicRange, value)).length;
   return poolSize(pool) - count;
 }
 
@@ -395,9 +402,9 @@ export function releaseAddress(pool: AddressPool, address: string): void {
 export function explainExhaustion(pool: AddressPool): string {
   const { spec, subnet } = pool.network;
   const ipRange = spec.IPAM.Config[0]?.IPRange;
-  const whole = ipRange === undefined ? subnet : `ip-range ${ipRange}`;
+  const rangeText = ipRange === undefined ? subnet : `ip-range ${ipRange}`;
   const count = poolSize(pool) - freeCount(pool);
-  return `could not find an available IP on network "${spec.Name}": all ${count} addresses of ${whole} are in use; remove unused services or tasks, or use a network with a larger ${ipRange === undefined ? "subnet" : "range"}`;
+  return `could not find an available IP on network "${spec.Name}": all ${count} addresses of ${rangeText} are in use; remove unused services or tasks, or use a network with a larger ${ipRange === undefined ? "subnet" : "range"}`;
 }
 
 /** Parses a CIDR block that was validated before it was stored. */

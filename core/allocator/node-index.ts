@@ -26,9 +26,9 @@ export type NodeMeshIdentity = { index: number; meshAddress: string };
 
 /** Chooses the index and mesh address for one new node. Throws the same errors as `chooseMeshIdentities`. */
 export function chooseMeshIdentity(view: ClusterView): NodeMeshIdentity {
-  const [place] = chooseMeshIdentities(view, 1);
-  assert(place, "chooseMeshIdentities returned no index and mesh address");
-  return place;
+  const [identity] = chooseMeshIdentities(view, 1);
+  assert(identity, "chooseMeshIdentities returned no index and mesh address");
+  return identity;
 }
 
 /**
@@ -57,8 +57,8 @@ export function chooseMeshIdentities(view: ClusterView, count: number): NodeMesh
       `Cannot add a node: all addresses of the mesh pool ${pool} are in use by ${nodes.length} nodes. Each node needs one internal address from this range; remove unused nodes`,
     );
   }
-  return indexes.flatMap((index, at) => {
-    const address = addresses[at];
+  return indexes.flatMap((index, position) => {
+    const address = addresses[position];
     return address === undefined ? [] : [{ index, meshAddress: formatIpv4(address) }];
   });
 }
@@ -72,33 +72,34 @@ function chooseIndexes(view: ClusterView, nodes: readonly NodeObject[], count: n
     used,
   );
   if (indexes.length === count) return indexes;
-  const refuse = (why: string) =>
+  const clusterFullError = (reason: string) =>
     new ClusterError(
       "failed-precondition",
-      `Cannot add a node: the cluster has ${nodes.length} nodes, and ${why}`,
+      `Cannot add a node: the cluster has ${nodes.length} nodes, and ${reason}`,
     );
   const obstacle = whyNoUnmarkedIndexes(view, nodes);
   if (obstacle !== undefined) {
     if (indexes.length > 0) return indexes;
-    throw refuse(obstacle);
+    throw clusterFullError(obstacle);
   }
   const last = newestOf(nodes.filter((node) => !isMarked(node)))?.index ?? MARKED_INDEX_MAX;
-  const beyond = { first: MARKED_INDEX_MAX + 1, end: NODE_INDEX_MAX, last };
-  indexes.push(...nextFree({ ...beyond, count: count - indexes.length }, used));
+  const highRange = { first: MARKED_INDEX_MAX + 1, end: NODE_INDEX_MAX, last };
+  indexes.push(...nextFree({ ...highRange, count: count - indexes.length }, used));
   if (indexes.length > 0) return indexes;
-  throw refuse(`the limit is ${NODE_INDEX_MAX}; remove unused nodes`);
+  throw clusterFullError(`the limit is ${NODE_INDEX_MAX}; remove unused nodes`);
 }
 
 /**
  * Returns the reason why node indexes above MARKED_INDEX_MAX cannot be assigned yet, or undefined if they can. Older
- * versions ignore peers with such indexes, so there are two conditions. All nodes must be up to date, and the cluster's
- * feature level must be high enough to prevent older nodes from joining later.
+ * shoal versions ignore peers with such indexes. Every node must therefore run a newer version, and the cluster's
+ * feature level (its minimum version) must prevent older nodes from joining later.
  */
 function whyNoUnmarkedIndexes(view: ClusterView, nodes: readonly NodeObject[]): string | undefined {
-  const old = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));
-  if (old.length > 0) {
-    const names = old.slice(0, NAMES_MAX).map((node) => node.description?.Hostname ?? node.id);
-    const more = old.length > names.length ? ` and ${old.length - names.length} more` : "";
+  const outdated = nodes.filter((node) => nodeLevel(node) < UNMARKED_PEERS_LEVEL && !hasLeft(node));
+  if (outdated.length > 0) {
+    const names = outdated.slice(0, NAMES_MAX).map((node) => node.description?.Hostname ?? node.id);
+    const more =
+      outdated.length > names.length ? ` and ${outdated.length - names.length} more` : "";
     return `the limit is ${MARKED_INDEX_MAX} while some nodes run an older shoal: install this version on ${names.join(", ")}${more}, or remove unused nodes`;
   }
   if (clusterLevel(view) >= UNMARKED_PEERS_LEVEL) return undefined;

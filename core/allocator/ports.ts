@@ -37,31 +37,36 @@ function addPort(table: PortTable, serviceId: ServiceId, port: PortConfig): void
 }
 
 /**
- * Returns the service's ports with protocol, mode and published port filled in, and records them in `table`. Dynamic
- * ports that were allocated earlier are kept. In host mode, a published port of 0 stays 0, so that the engine chooses
- * the port. Returns an error message on failure.
+ * Allocates the service's published ports, and records them in `table`. Returns the ports with all fields filled in, or
+ * an error message on failure.
+ *
+ * The service keeps dynamic ports that it was given earlier. In host mode, a published port of 0 stays 0, so that the
+ * Docker Engine chooses the port.
  */
 export function allocatePorts(table: PortTable, service: Service): AllocatedPort[] | string {
-  const wishes = service.spec.EndpointSpec?.Ports ?? [];
-  const named = new Set(wishes.map((wish) => `${wish.Protocol ?? "tcp"}/${wish.PublishedPort}`));
+  const specPorts = service.spec.EndpointSpec?.Ports ?? [];
+  const explicitPorts = new Set(
+    specPorts.map((specPort) => `${specPort.Protocol ?? "tcp"}/${specPort.PublishedPort}`),
+  );
   // An earlier dynamic port cannot be kept if the spec now publishes that port explicitly.
-  const kept = (service.endpoint?.ports ?? []).filter(
-    ({ Protocol, PublishedPort }) => !named.has(`${Protocol}/${PublishedPort}`),
+  const previousPorts = (service.endpoint?.ports ?? []).filter(
+    ({ Protocol, PublishedPort }) => !explicitPorts.has(`${Protocol}/${PublishedPort}`),
   );
   const ports: AllocatedPort[] = [];
-  for (const wish of wishes) {
+  for (const specPort of specPorts) {
     const port: AllocatedPort = {
-      Protocol: wish.Protocol ?? "tcp",
-      TargetPort: wish.TargetPort,
-      PublishedPort: wish.PublishedPort ?? 0,
-      PublishMode: wish.PublishMode ?? "ingress",
+      Protocol: specPort.Protocol ?? "tcp",
+      TargetPort: specPort.TargetPort,
+      PublishedPort: specPort.PublishedPort ?? 0,
+      PublishMode: specPort.PublishMode ?? "ingress",
     };
     if (port.PublishedPort === 0 && port.PublishMode === "ingress") {
-      const found = takeKept(kept, port) ?? firstFree(table, port.Protocol);
-      if (found === undefined) {
+      const published =
+        takePreviousPort(previousPorts, port) ?? firstFreePort(table, port.Protocol);
+      if (published === undefined) {
         return `Cannot publish port ${port.TargetPort}/${port.Protocol}: all dynamic ports from ${DYNAMIC_PORT_MIN} to ${DYNAMIC_PORT_MAX} are in use; specify a published port`;
       }
-      port.PublishedPort = found;
+      port.PublishedPort = published;
     }
     const conflict = (table.get(`${port.Protocol}/${port.PublishedPort}`) ?? []).find(
       (holder) =>
@@ -78,11 +83,11 @@ export function allocatePorts(table: PortTable, service: Service): AllocatedPort
 }
 
 /**
- * Reuses a dynamically allocated published port. Finds the entry of `kept` (the service's earlier ports) with the same
+ * Reuses a published port that was allocated to the service earlier. Finds the entry of `previousPorts` with the same
  * target port, removes it, and returns its published port.
  */
-function takeKept(kept: AllocatedPort[], port: AllocatedPort): number | undefined {
-  const index = kept.findIndex(
+function takePreviousPort(previousPorts: AllocatedPort[], port: AllocatedPort): number | undefined {
+  const index = previousPorts.findIndex(
     (other) =>
       other.Protocol === port.Protocol &&
       other.TargetPort === port.TargetPort &&
@@ -90,10 +95,10 @@ function takeKept(kept: AllocatedPort[], port: AllocatedPort): number | undefine
       other.PublishedPort >= DYNAMIC_PORT_MIN &&
       other.PublishedPort <= DYNAMIC_PORT_MAX,
   );
-  return index < 0 ? undefined : kept.splice(index, 1)[0]?.PublishedPort;
+  return index < 0 ? undefined : previousPorts.splice(index, 1)[0]?.PublishedPort;
 }
 
-function firstFree(table: PortTable, protocol: string): number | undefined {
+function firstFreePort(table: PortTable, protocol: string): number | undefined {
   for (let port = DYNAMIC_PORT_MIN; port <= DYNAMIC_PORT_MAX; port += 1) {
     if (!table.has(`${protocol}/${port}`)) return port;
   }

@@ -1,10 +1,11 @@
 /**
- * Stable addresses for stateful services: each task inherits the addresses of its predecessor in the slot.
+ * Stable IP addresses for stateful services. Each task inherits the addresses of the previous task in its slot (replica
+ * number).
  *
- * 1. A slot's recorded addresses stay reserved, even while the slot has no task.
- * 2. A task waits for these addresses while its predecessor may still be running.
- * 3. If anything other than the predecessor holds the addresses, the task gets new ones. They replace the slot's
- *    recorded addresses.
+ * 1. A slot's addresses stay reserved, even while the slot has no task.
+ * 2. A new task waits for these addresses while the previous task may still be running.
+ * 3. If anything other than the previous task holds the addresses, the new task gets new ones. The slot then keeps the
+ *    new addresses.
  */
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
@@ -24,15 +25,15 @@ export function reserveAddresses(
   view: ClusterView,
   pools: ReadonlyMap<string, AddressPool>,
 ): ReservedAddresses {
-  const kept = reserveFixedAddresses(view, pools);
+  const reserved = reserveFixedAddresses(view, pools);
   for (const service of view.services()) {
     for (const { addresses = {} } of Object.values(service.slots ?? {})) {
       for (const [networkId, address] of Object.entries(addresses)) {
-        reserveAddress(pools.get(networkId), address, kept);
+        reserveAddress(pools.get(networkId), address, reserved);
       }
     }
   }
-  return kept;
+  return reserved;
 }
 
 /**
@@ -42,13 +43,13 @@ export function reserveAddresses(
 export function takeSlotAddresses(
   { view, nowMs }: Pick<PlanInput, "view" | "nowMs">,
   task: Task,
-  { pools, kept }: { pools: ReadonlyMap<string, AddressPool>; kept: ReservedAddresses },
+  { pools, reserved }: { pools: ReadonlyMap<string, AddressPool>; reserved: ReservedAddresses },
 ): Map<string, string> | string {
   const taken = new Map<string, string>();
   const service = view.service(task.serviceId);
   if (!service || !isStateful(service.spec)) return taken;
-  const homeId = pinnedNodeOf(view, service, task.slot, nowMs);
-  const before = view
+  const pinnedNodeId = pinnedNodeOf(view, service, task.slot, nowMs);
+  const predecessor = view
     .tasksByService(service.id)
     .find(
       (other) =>
@@ -56,15 +57,15 @@ export function takeSlotAddresses(
         other.id !== task.id &&
         holdsAddresses(other) &&
         other.networks?.some(({ address }) => address !== undefined) &&
-        mayStillRun(view, other, homeId),
+        mayStillRun(view, other, pinnedNodeId),
     );
-  if (before)
-    return `waiting for task ${taskName(before)} to stop and release the slot's addresses`;
+  if (predecessor)
+    return `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {
-    // An address derived from the slot's earlier tasks is not reserved until it is stored in `service.slots`. Reserve
-    // it now if it is still free.
-    reserveAddress(pools.get(networkId), address, kept);
-    if (kept.delete(`${networkId}/${address}`)) taken.set(networkId, address);
+    // The slot's address may be known only from its earlier tasks, and not be stored in `service.slots` yet. Such an
+    // address is not reserved, so reserve it now if it is still free.
+    reserveAddress(pools.get(networkId), address, reserved);
+    if (reserved.delete(`${networkId}/${address}`)) taken.set(networkId, address);
   }
   return taken;
 }

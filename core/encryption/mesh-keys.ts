@@ -51,8 +51,8 @@ export function planMeshKeys(
   if (!newest) return step([], true);
   const ageMs = nowMs - newest.createdAtMs;
   if (ageMs >= MESH_KEY_LIFETIME_MS) return step([newest], true);
-  const isTaken = view.nodes().every((node) => !mayEncrypt(node) || hasKey(node, newest.id));
-  if (ageMs >= MESH_KEY_OVERLAP_MS && isTaken) return step([newest], false);
+  const isOnAllNodes = view.nodes().every((node) => !mayEncrypt(node) || hasKey(node, newest.id));
+  if (ageMs >= MESH_KEY_OVERLAP_MS && isOnAllNodes) return step([newest], false);
   return step(keys, false);
 }
 

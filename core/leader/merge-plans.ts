@@ -10,12 +10,12 @@ export function planAll(planners: readonly Planner[], input: PlanInput): Plan {
   const actions: StoreAction[] = [];
   const plan: Plan = { actions, reasons: [] };
   for (const planner of planners) {
-    const part = planner(input);
+    const partialPlan = planner(input);
     // Not `push(...list)`: a plan for 100,000 tasks does not fit on the call stack.
-    for (const action of part.actions) actions.push(action);
-    for (const reason of part.reasons) plan.reasons.push(reason);
-    if (part.wakeAtMs !== undefined) {
-      plan.wakeAtMs = Math.min(plan.wakeAtMs ?? part.wakeAtMs, part.wakeAtMs);
+    for (const action of partialPlan.actions) actions.push(action);
+    for (const reason of partialPlan.reasons) plan.reasons.push(reason);
+    if (partialPlan.wakeAtMs !== undefined) {
+      plan.wakeAtMs = Math.min(plan.wakeAtMs ?? partialPlan.wakeAtMs, partialPlan.wakeAtMs);
     }
   }
   return plan;

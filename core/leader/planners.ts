@@ -12,8 +12,9 @@ import type { Planner } from "../store/plan.ts";
 import { planSchedule } from "../scheduler/schedule.ts";
 
 /**
- * The leader's control loops ("planners"), in the order in which they run. If two of them change the same task in one
- * run, the earlier one wins, so removal comes first, then eviction, then creation and scheduling.
+ * The leader's control loops ("planners"), in the order in which they run. If two loops change the same task in one
+ * run, the earlier loop wins. The loops that remove tasks therefore come first, then those that evict, create and
+ * schedule tasks.
  */
 export const PLANNERS: readonly Planner[] = [
   planReaping,

@@ -28,9 +28,9 @@ import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
  */
 const ENTRIES_PER_TRANSACTION_MAX = 1_000;
 /**
- * The applied index is reported to the Raft thread at this interval, or after this many entries. Reports are batched
- * because each one wakes that thread. The delay is harmless: Raft uses the index only to compact its log and to limit
- * its backlog, and that limit is much larger.
+ * The index of the last applied entry is reported to the Raft thread at this interval, or after APPLIED_REPORT_ENTRIES
+ * entries. Reports are batched because each one wakes that thread. The delay is harmless, because Raft needs the index
+ * only to compact its log and to limit its backlog, which may be much larger than one batch.
  */
 const APPLIED_REPORT_MS = 20;
 const APPLIED_REPORT_ENTRIES = 1_000;
@@ -46,7 +46,7 @@ export type LoopStore = Omit<StateStore, "applyEntries">;
 
 export type StateLoopDeps = {
   store: LoopStore;
-  /** The highest feature level that this binary supports. */
+  /** The highest cluster feature level (protocol version) that this binary supports. */
   levelMax: number;
   planners: readonly Planner[];
   random: Random;
@@ -61,8 +61,8 @@ export type StateLoopDeps = {
 
 export type StateLoop = {
   /**
-   * Handles any message from the main thread except `init`. The caller handles that one, by opening the store and
-   * starting the loop.
+   * Handles a message from the main thread. The `init` message is not passed here: the caller handles it by opening the
+   * store and starting this loop.
    */
   fromMain(input: LoopInput): Promise<StateResponse> | StateResponse | undefined;
   fromConsensus(message: ConsensusToState): void;
@@ -80,13 +80,16 @@ type Loop = StateLoopDeps & {
    * state.db immediately instead of being batched.
    */
   isAwaited: boolean;
-  /** How far this host's clock is ahead of the time on which the managers agree. */
+  /** How far this host's clock is ahead of the clocks of most managers. */
   aheadMs: number;
-  /** True while the disk is nearly full. The leader's own proposals are then dropped, and are proposed again later. */
+  /**
+   * True while the disk is nearly full. The leader's control loops cannot write then: their Raft proposals are dropped,
+   * and are made again later.
+   */
   isHeld: boolean;
   /**
-   * True once this binary is too old for the cluster's feature level (see `halt`). Messages from the consensus thread
-   * are then ignored.
+   * True once the cluster requires a newer version than this binary (see `halt`). Messages from the Raft thread are
+   * then ignored.
    */
   isOutdated: boolean;
 };

@@ -1,10 +1,10 @@
 /**
- * Filters the task statuses that nodes report and batches them into Raft proposals. Responds to each node once its
- * statuses are applied.
+ * Writes the task statuses that nodes report to the Raft log. Statuses are filtered and batched into proposals. Each
+ * node gets its response once its statuses are applied.
  *
- * 1. Each node has one report in flight. The queue is bounded both in total and per node.
- * 2. Several proposals may be in flight. This keeps Raft busy while the control loops block this thread, which can take
- *    a second in very large clusters.
+ * 1. Each node has one report in flight. The queue has a total limit and a limit per node.
+ * 2. Several proposals may be in flight. Raft then has work to do while the control loops block this thread, which can
+ *    take a second in very large clusters.
  */
 import { ClusterError, type ErrorBody } from "../errors.ts";
 import { type NodeId, newId } from "../ids.ts";
@@ -31,7 +31,7 @@ const REPORT_BYTES_IN_FLIGHT_MAX = 4 * 1024 * 1024;
  */
 const REPORTS_WAITING_MAX = 100_000;
 /** The maximum number of queued statuses per node, so that one node cannot fill the queue and lock out the others. */
-const REPORTS_OF_NODE_MAX = 1_000;
+const REPORTS_PER_NODE_MAX = 1_000;
 const REPORT_TIMEOUT_MS = 5_000;
 /** The tolerated clock skew. A status timestamp that is further off is replaced by the leader's time. */
 const CLOCK_SKEW_MS_MAX = 10_000;
@@ -44,25 +44,28 @@ export type ReportDeps = {
 };
 
 /** Starts the queue that batches task status reports into Raft proposals. */
-export function startReports(ports: ReportDeps) {
-  const { view, time } = ports;
+export function startReports(deps: ReportDeps) {
+  const { view, time } = deps;
   const { wallMs, after } = time;
   type Request = { pendingCount: number; resolve(): void; reject(error: Error): void };
-  type Waiting = { action: TaskStatusAction; request: Request };
-  let queue: Waiting[] = [];
+  type QueuedStatus = { action: TaskStatusAction; request: Request };
+  let queue: QueuedStatus[] = [];
   /** The number of queued statuses per node. */
   const countByNode = new Map<string, number>();
-  const proposed = new Map<string, { sent: Waiting[]; bytes: number; cancelTimeout: () => void }>();
-  let bytesUnderWay = 0;
+  const inFlight = new Map<
+    string,
+    { sent: QueuedStatus[]; bytes: number; cancelTimeout: () => void }
+  >();
+  let bytesInFlight = 0;
   let cancelFlush: (() => void) | undefined;
-  const hasRoom = () =>
-    proposed.size < REPORT_PROPOSALS_MAX && bytesUnderWay < REPORT_BYTES_IN_FLIGHT_MAX;
+  const hasCapacity = () =>
+    inFlight.size < REPORT_PROPOSALS_MAX && bytesInFlight < REPORT_BYTES_IN_FLIGHT_MAX;
   /** Removes a proposal from the in-flight set, and returns the batch of statuses that it contained. */
   const settle = (proposalId: string) => {
-    const batch = proposed.get(proposalId);
+    const batch = inFlight.get(proposalId);
     if (!batch) return undefined;
-    proposed.delete(proposalId);
-    bytesUnderWay -= batch.bytes;
+    inFlight.delete(proposalId);
+    bytesInFlight -= batch.bytes;
     batch.cancelTimeout();
     return batch;
   };
@@ -74,13 +77,13 @@ export function startReports(ports: ReportDeps) {
   };
 
   const flushSoon = () => {
-    if (queue.length > 0 && hasRoom()) {
+    if (queue.length > 0 && hasCapacity()) {
       cancelFlush ??= after(REPORT_DEBOUNCE_MS, flush);
     }
   };
   const flush = () => {
     cancelFlush = undefined;
-    while (queue.length > 0 && hasRoom()) {
+    while (queue.length > 0 && hasCapacity()) {
       const { id, data, sent } = takeBatch();
       const cancelTimeout = after(REPORT_TIMEOUT_MS, () => {
         settle(id);
@@ -88,16 +91,16 @@ export function startReports(ports: ReportDeps) {
         fail(sent, new ClusterError("deadline", message, { retry: "later" }));
         flushSoon();
       });
-      proposed.set(id, { sent, bytes: data.length, cancelTimeout });
-      bytesUnderWay += data.length;
-      ports.propose(id, data);
+      inFlight.set(id, { sent, bytes: data.length, cancelTimeout });
+      bytesInFlight += data.length;
+      deps.propose(id, data);
     }
   };
   /** Removes as many statuses from the queue as fit in one proposal, and encodes them. */
   const takeBatch = () => {
     let count = Math.min(queue.length, REPORTS_PER_PROPOSAL_MAX);
     for (;;) {
-      const id = newId(ports.random);
+      const id = newId(deps.random);
       const actions = queue.slice(0, count).map((waiting) => waiting.action);
       const data = encodeProposal({ id, atMs: wallMs(), mode: "each", actions });
       if (data.length <= REPORT_BYTES_MAX || count === 1) {
@@ -108,30 +111,31 @@ export function startReports(ports: ReportDeps) {
       count = Math.ceil(count / 2);
     }
   };
-  const fail = (waiting: readonly Waiting[], error: ClusterError) => {
+  const fail = (waiting: readonly QueuedStatus[], error: ClusterError) => {
     for (const { request } of waiting) request.reject(error);
   };
 
   return {
     add: async (nodeId: NodeId, statuses: { taskId: string; status: TaskStatus }[]) => {
-      const refuseFull = (count: number) => {
-        const own = countByNode.get(nodeId) ?? 0;
-        const isFull = (waiting: number, most: number) => waiting > 0 && waiting + count > most;
-        if (!isFull(queue.length, REPORTS_WAITING_MAX) && !isFull(own, REPORTS_OF_NODE_MAX)) return;
-        const message = `Cannot accept status reports: the queue is full (${own} from node ${nodeId}, ${queue.length} in total)`;
+      const throwIfFull = (count: number) => {
+        const nodeCount = countByNode.get(nodeId) ?? 0;
+        const isFull = (waiting: number, limit: number) => waiting > 0 && waiting + count > limit;
+        if (!isFull(queue.length, REPORTS_WAITING_MAX) && !isFull(nodeCount, REPORTS_PER_NODE_MAX))
+          return;
+        const message = `Cannot accept status reports: the queue is full (${nodeCount} from node ${nodeId}, ${queue.length} in total)`;
         throw new ClusterError("busy", message, { retry: "later" });
       };
       // Reject early, before examining each status: thousands of nodes may be retrying when the queue is full.
-      refuseFull(1);
+      throwIfFull(1);
       const nowMs = wallMs();
       const actions = statuses
-        .map(({ taskId, status: told }) => {
-          const status = withPlausibleTime(told, view.task(taskId), nowMs);
+        .map(({ taskId, status: reported }) => {
+          const status = withPlausibleTime(reported, view.task(taskId), nowMs);
           return { type: "task-status", id: taskId, nodeId, status } as const;
         })
         .filter((action) => changesTask(view, action));
       if (actions.length === 0) return;
-      refuseFull(actions.length);
+      throwIfFull(actions.length);
       await new Promise<void>((resolve, reject) => {
         const request: Request = { pendingCount: actions.length, resolve, reject };
         for (const action of actions) queue.push({ action, request });
@@ -158,7 +162,7 @@ export function startReports(ports: ReportDeps) {
     stop: () => {
       cancelFlush?.();
       const error = new ClusterError("not-leader", "This manager is no longer the leader");
-      for (const id of proposed.keys()) fail(settle(id)?.sent ?? [], error);
+      for (const id of inFlight.keys()) fail(settle(id)?.sent ?? [], error);
       fail(queue, error);
       queue = [];
       countByNode.clear();
@@ -168,19 +172,19 @@ export function startReports(ports: ReportDeps) {
 
 /**
  * Corrects an implausible timestamp in a reported task status. A node's clock can be arbitrarily wrong, and the
- * timestamp affects restart delays and is shown to users.
+ * timestamp affects restart delays and is shown to users. A timestamp is implausible if it is in the future or before
+ * the task's creation.
  *
- * - If the status reports a new state, a time in the future or before the task's creation is replaced by the leader's
- *   time.
- * - If it repeats the stored state, such a time is replaced by the stored timestamp. So is any time before the stored
- *   timestamp. Repeated reports are then idempotent, and the store does not drop them as stale.
+ * - If the task's state has changed, an implausible timestamp is replaced by the leader's time.
+ * - If the state is unchanged, the stored timestamp replaces an implausible or older one. Repeated reports are then
+ *   idempotent, and the store does not drop them as stale.
  */
 function withPlausibleTime(status: TaskStatus, task: Task | undefined, nowMs: number): TaskStatus {
   const firstMs = (task?.createdAtMs ?? nowMs) - CLOCK_SKEW_MS_MAX;
-  const isKnown = task?.status.state === status.state;
-  const earliestMs = isKnown ? Math.max(firstMs, task.status.atMs) : firstMs;
+  const isSameState = task?.status.state === status.state;
+  const earliestMs = isSameState ? Math.max(firstMs, task.status.atMs) : firstMs;
   if (status.atMs >= earliestMs && status.atMs <= nowMs + CLOCK_SKEW_MS_MAX) return status;
-  return { ...status, atMs: isKnown ? task.status.atMs : nowMs };
+  return { ...status, atMs: isSameState ? task.status.atMs : nowMs };
 }
 
 /** Reports whether the status would change the task. Nodes resend all statuses after opening a session. */

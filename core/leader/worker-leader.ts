@@ -1,12 +1,12 @@
 /**
- * The leader's duties in the state worker: planning, tracking sessions, dispatching assignments and batching status
- * reports. An instance lives for one term of leadership and passes no state on.
+ * The leader's work in the state worker thread: running the control loops, tracking node sessions, dispatching
+ * assignments and batching status reports. A new instance is created for each term of leadership.
  *
- * 1. It changes the state only through proposals, and sees their effect once they are applied.
- * 2. It plans again only when none of the previous plan's proposals is in flight. After PLAN_TIMEOUT_MS, it sends an
- *    empty proposal as a fence to settle whether they were lost or merely late.
- * 3. Node timeouts use monotonic time, so a clock jump marks no node down, and they pause while this thread or the main
- *    thread is stalled. Planners use the wall clock, because their timestamps are shown to users.
+ * 1. The leader changes the state only through Raft proposals, and sees their effect once they are applied.
+ * 2. The control loops run again only when none of their proposals is in flight. After PLAN_TIMEOUT_MS, the leader
+ *    sends an empty proposal to find out whether the earlier ones were lost or only late.
+ * 3. Heartbeat timeouts use monotonic time, so a clock jump marks no node down. They pause while this thread or the
+ *    main thread is stalled. The control loops use the wall clock, because their timestamps are shown to users.
  *
  * The decisions are made by pure code: planners.ts, dispatcher/sessions.ts and dispatcher/dispatch.ts. Clocks and
  * timers are injected, so that the simulator can run this code in virtual time.
@@ -122,19 +122,19 @@ export type Leader = {
    * @throws {ClusterError} with code `not-found` if the node was removed, or `failed-precondition` if another node has
    * the same address.
    */
-  openSession(info: SessionInfo, held?: CachedAssignments): { heartbeatPeriodMs: number };
+  openSession(info: SessionInfo, cached?: CachedAssignments): { heartbeatPeriodMs: number };
   closeSession(sessionId: string): void;
   /**
    * Records a heartbeat. If the session is unknown, a `session-end` message is emitted, so that the node opens a new
    * session.
    */
-  heartbeat(beat: { nodeId: string; sessionId: string }): void;
+  heartbeat(heartbeat: { nodeId: string; sessionId: string }): void;
   /** Records that the session's node has applied all assignment messages up to the sequence number `generation`. */
   assignmentsApplied(session: { sessionId: string; generation: number }): void;
   /** Sets the managers that Raft currently cannot reach. */
   silentMembers(nodeIds: readonly string[]): void;
   /** Records that a node's agent announced a deliberate stop, and its reason. */
-  farewell(word: { nodeId: string; farewell: ShutdownReason }): void;
+  farewell(notice: { nodeId: string; farewell: ShutdownReason }): void;
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
@@ -163,17 +163,17 @@ export type Leader = {
  * Starts the leader's work (control loops, node sessions, dispatching), and runs the control loops immediately.
  * Heartbeat timeouts start now, so that the time without a leader does not count against any node.
  */
-export function startLeader(ports: LeaderDeps): Leader {
-  const { view } = ports;
-  const { wallMs, monotonicMs, after } = ports.time;
+export function startLeader(deps: LeaderDeps): Leader {
+  const { view } = deps;
+  const { wallMs, monotonicMs, after } = deps.time;
   const sessions = createSessions();
-  const dispatch = createDispatch(view, ports.recent, monotonicMs());
+  const dispatch = createDispatch(view, deps.recent, monotonicMs());
   let hasStopped = false;
 
   const endSessions = (ended: readonly EndedSession[]) => {
     for (const { sessionId, reason } of ended) {
       dropReceiver(dispatch, sessionId);
-      ports.output({ type: "session-end", sessionId, reason });
+      deps.output({ type: "session-end", sessionId, reason });
     }
   };
 
@@ -188,12 +188,12 @@ export function startLeader(ports: LeaderDeps): Leader {
     const lastMs = Math.min(lastTickMs, lastPulseMs);
     return Math.min(monotonicMs(), lastMs + PULSE_MS + TICK_DELAY_MS_MAX);
   };
-  const planning = startPlanning(ports, () => planNodeStatus(sessions, view, livenessMs()));
-  const reports = startReports(ports);
-  const dispatching = startDispatching(ports, dispatch);
+  const planning = startPlanning(deps, () => planNodeStatus(sessions, view, livenessMs()));
+  const reports = startReports(deps);
+  const dispatching = startDispatching(deps, dispatch);
 
   // ---- liveness -------------------------------------------------------------------------------
-  const tickAfter = (lastMs: number): number => {
+  const checkForStall = (lastMs: number): number => {
     const nowMs = monotonicMs();
     const delayMs = nowMs - lastMs - PULSE_MS;
     if (delayMs > TICK_DELAY_MS_MAX) extendTimeoutsAfterStall(sessions, delayMs, nowMs);
@@ -201,7 +201,7 @@ export function startLeader(ports: LeaderDeps): Leader {
   };
   const tick = () => {
     cancelTick = after(PULSE_MS, tick);
-    lastTickMs = tickAfter(lastTickMs);
+    lastTickMs = checkForStall(lastTickMs);
     const jumpMs = wallMs() - lastTickMs - wallOffsetMs;
     wallOffsetMs += jumpMs;
     // The control loops compute their deadlines from the wall clock. After a clock jump their wake-up timer is wrong,
@@ -215,13 +215,13 @@ export function startLeader(ports: LeaderDeps): Leader {
   planning.planNow();
 
   return {
-    openSession: (info, held = NOTHING_CACHED) => {
+    openSession: (info, cached = NOTHING_CACHED) => {
       if (!view.node(info.nodeId)) {
         throw new ClusterError("not-found", `node ${info.nodeId} not found`);
       }
-      const refusal = findAddressConflict(sessions, view, info);
-      if (refusal !== undefined) {
-        throw new ClusterError("failed-precondition", refusal, {
+      const conflict = findAddressConflict(sessions, view, info);
+      if (conflict !== undefined) {
+        throw new ClusterError("failed-precondition", conflict, {
           retry: "later",
           details: reasonDetails("node-rejected"),
         });
@@ -231,7 +231,7 @@ export function startLeader(ports: LeaderDeps): Leader {
       const { nodeId, sessionId, level } = info;
       addReceiver(dispatch, sessionId, {
         nodeId,
-        held: level < SHARED_UPDATES_LEVEL ? undefined : held,
+        held: level < SHARED_UPDATES_LEVEL ? undefined : cached,
       });
       dispatching.schedule();
       planning.planNow();
@@ -253,11 +253,11 @@ export function startLeader(ports: LeaderDeps): Leader {
       planning.planNow();
     },
     pulse: () => {
-      lastPulseMs = tickAfter(lastPulseMs);
+      lastPulseMs = checkForStall(lastPulseMs);
     },
-    heartbeat: (beat) => {
-      if (recordHeartbeat(sessions, beat, monotonicMs())) return;
-      endSessions([{ sessionId: beat.sessionId, reason: "session is not open" }]);
+    heartbeat: (heartbeat) => {
+      if (recordHeartbeat(sessions, heartbeat, monotonicMs())) return;
+      endSessions([{ sessionId: heartbeat.sessionId, reason: "session is not open" }]);
     },
     report: async (report) => {
       if (!hasSession(sessions, report)) {
@@ -344,8 +344,8 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
  * Starts the loop that reconciles the cluster: wait briefly after a change, run the planners (orchestrators, allocator,
  * scheduler), propose their actions, wait until these are applied, and repeat.
  */
-function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
-  const { wallMs, monotonicMs, after } = ports.time;
+function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
+  const { wallMs, monotonicMs, after } = deps.time;
   const inFlight = new Set<string>();
   /** True if the state has changed since the planners last ran. */
   let isDirty = false;
@@ -357,8 +357,10 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
    * thread pauses for as long as the run took, so that it has time to apply Raft entries.
    */
   let earliestMs = 0;
-  /** True if the last run skipped the planners and only updated node statuses, because a down node had reconnected. */
-  let wasForReturns = false;
+  /**
+   * True if the last run only updated node statuses and skipped the control loops, because a down node had reconnected.
+   */
+  let wasReconnectOnly = false;
   let cancelPlan: (() => void) | undefined;
   let cancelWake: (() => void) | undefined;
   let cancelTimeout: (() => void) | undefined;
@@ -380,17 +382,18 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
     cancelWake?.();
     const nowMs = wallMs();
     const startedMs = monotonicMs();
-    const ofSessions = planSessions();
+    const nodeStatusActions = planSessions();
     // A node that has just reconnected is still marked down in the store, so the control loops would reschedule its
     // tasks. Skip the control loops for this run. Never skip two runs in a row, or many reconnecting nodes could starve
     // the loops.
-    wasForReturns = !wasForReturns && ofSessions.some((action) => endsAbsence(ports.view, action));
-    const planned: Plan = wasForReturns
+    wasReconnectOnly =
+      !wasReconnectOnly && nodeStatusActions.some((action) => marksNodeUp(deps.view, action));
+    const planned: Plan = wasReconnectOnly
       ? { actions: [], reasons: [] }
-      : planAll(ports.planners, { view: ports.view, nowMs, random: ports.random });
+      : planAll(deps.planners, { view: deps.view, nowMs, random: deps.random });
     const endedMs = monotonicMs();
     earliestMs = endedMs + Math.min(endedMs - startedMs, PLAN_DELAY_MS_MAX);
-    const actions = [...ofSessions, ...planned.actions];
+    const actions = [...nodeStatusActions, ...planned.actions];
     if (planned.wakeAtMs !== undefined) {
       const waitMs = Math.min(Math.max(planned.wakeAtMs - nowMs, WAKE_MS_MIN), WAKE_MS_MAX);
       cancelWake = after(waitMs, () => planIn(0));
@@ -400,12 +403,12 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
       return;
     }
     roundCount += 1;
-    const { proposals, oversized } = splitPlan(actions, nowMs, ports.random);
-    for (const one of oversized) warnOnce(one);
+    const { proposals, oversized } = splitPlan(actions, nowMs, deps.random);
+    for (const change of oversized) warnOnce(change);
     if (proposals.length === 0) return;
     for (const { id, data } of proposals) {
       inFlight.add(id);
-      ports.propose(id, data);
+      deps.propose(id, data);
     }
     cancelTimeout = after(PLAN_TIMEOUT_MS, fence);
   };
@@ -417,10 +420,10 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
    */
   const fence = () => {
     markDirty();
-    const id = newId(ports.random);
+    const id = newId(deps.random);
     inFlight.clear();
     inFlight.add(id);
-    ports.propose(id, encodeProposal({ id, atMs: wallMs(), mode: "each", actions: [] }));
+    deps.propose(id, encodeProposal({ id, atMs: wallMs(), mode: "each", actions: [] }));
     cancelTimeout = after(PLAN_TIMEOUT_MS, fence);
   };
 
@@ -430,7 +433,7 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
     if (warned.size >= WARNED_MAX) warned.clear();
     warned.add(what);
     const message = `Cannot store ${what}: the change is ${bytes} bytes, which exceeds the size limit of a log entry`;
-    ports.output({ type: "warning", message });
+    deps.output({ type: "warning", message });
   };
 
   const markDirty = () => {
@@ -445,10 +448,10 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
     },
     applied: (proposalIds: readonly string[], hasChanges: boolean) => {
       if (hasChanges) markDirty();
-      let isOwn = false;
-      for (const id of proposalIds) if (inFlight.delete(id)) isOwn = true;
+      let hasOwnProposal = false;
+      for (const id of proposalIds) if (inFlight.delete(id)) hasOwnProposal = true;
       if (inFlight.size > 0) return;
-      if (isOwn) {
+      if (hasOwnProposal) {
         cancelTimeout?.();
         // If the proposals changed nothing, retry later. Otherwise run the control loops again at once, so that the
         // next step (such as allocation after creation) is not delayed. After too many consecutive runs, slow down.
@@ -477,7 +480,7 @@ function startPlanning(ports: LeaderDeps, planSessions: () => StoreAction[]) {
 }
 
 /** Reports whether the action brings a node back from the state `down`. */
-function endsAbsence(view: ClusterView, action: StoreAction): boolean {
+function marksNodeUp(view: ClusterView, action: StoreAction): boolean {
   if (action.type !== "update" || action.table !== "node") return false;
   const state = action.set.status?.state;
   return state !== undefined && state !== "down" && view.node(action.id)?.status.state === "down";

@@ -47,12 +47,16 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
   ): StateResponse => {
     assert(!loop, "The state worker received init twice");
     assert(port, "The state worker's init message lacks the message port to the consensus thread");
-    const room: DiskFullOptions = {
+    const diskFullOptions: DiskFullOptions = {
       ...(ballastPath === undefined ? {} : { ballastPath }),
       onFull: (isFull) => server.notify({ type: "disk-full", isFull }),
     };
-    const form = storageKey ? sealedRows(createRowSealer(storageKey)) : PLAINTEXT_ROWS;
-    const { store, rebuiltBecause } = openOrRebuildStateStore(join(dir, "state.db"), room, form);
+    const encoding = storageKey ? sealedRows(createRowSealer(storageKey)) : PLAINTEXT_ROWS;
+    const { store, rebuiltBecause } = openOrRebuildStateStore(
+      join(dir, "state.db"),
+      diskFullOptions,
+      encoding,
+    );
     loop = startStateLoop({
       store,
       levelMax: OWN_LEVEL,

@@ -46,7 +46,7 @@ export type CaRotation = {
   issuerPublicKey: string;
   /** The join tokens that contain the new root's digest. */
   joinTokens: Cluster["joinTokens"];
-  /** True once all nodes trust the new root, which then signs all certificates. */
+  /** True once all nodes trust the new root CA. From then on, the new root signs all certificates. */
   isSigning: boolean;
 };
 
@@ -73,8 +73,8 @@ export type Cluster = ObjectMeta & {
   /** The key (`SWMKEY-1-…`) that unlocks a manager at startup. It is present while autolock is enabled. */
   unlockKey?: string;
   /**
-   * The IDs of the keys that encrypt stored secrets. `sealingId` is the key in use, and `nextId` is its replacement
-   * during a key rotation. If no ID is set, managers use their newest key.
+   * The IDs of the keys that encrypt stored secrets. `sealingId` is the current key, and `nextId` is the new key during
+   * a rotation. If no ID is set, managers use their newest key.
    */
   dataKeys?: { sealingId?: string; nextId?: string };
   /** The CIDR blocks from which overlay subnets are allocated. */
@@ -96,8 +96,8 @@ export type Cluster = ObjectMeta & {
 };
 
 /**
- * The number of missed heartbeats after which a node is marked down, unless dispatcher/absence.ts finds a reason to
- * wait longer. With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
+ * The number of missed heartbeats after which a node is marked down. In some cases the leader waits longer
+ * (dispatcher/absence.ts). With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
  */
 export const HEARTBEAT_MISSED_MAX = 4;
 /** The shortest allowed heartbeat period. */

@@ -64,8 +64,8 @@ export type ContainerOptions = {
   ExposedPorts?: Record<string, Record<string, never>>;
   MacAddress?: string;
   /**
-   * The task's static addresses on overlay networks, by network name or ID. The key "" means the first network that is
-   * not ingress. core/allocator/fixed.ts assigns them.
+   * The task's static IP addresses on overlay networks, by network name or ID. The empty key stands for the task's
+   * first network other than ingress. core/allocator/fixed.ts assigns the addresses.
    */
   Addresses?: Record<string, string>;
   Domainname?: string;

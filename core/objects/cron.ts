@@ -44,23 +44,23 @@ const MACROS: Readonly<Record<string, string>> = {
 const MONTHS = "jan feb mar apr may jun jul aug sep oct nov dec".split(" ");
 const WEEKDAYS = "sun mon tue wed thu fri sat".split(" ");
 const FIELDS = [
-  { what: "minute", min: 0, max: 59, names: [] },
-  { what: "hour", min: 0, max: 23, names: [] },
-  { what: "day of month", min: 1, max: 31, names: [] },
-  { what: "month", min: 1, max: 12, names: MONTHS },
+  { label: "minute", min: 0, max: 59, names: [] },
+  { label: "hour", min: 0, max: 23, names: [] },
+  { label: "day of month", min: 1, max: 31, names: [] },
+  { label: "month", min: 1, max: 12, names: MONTHS },
   // 7 is Sunday too.
-  { what: "day of week", min: 0, max: 7, names: WEEKDAYS },
+  { label: "day of week", min: 0, max: 7, names: WEEKDAYS },
 ] as const;
-type Field = { what: string; min: number; max: number; names: readonly string[] };
+type Field = { label: string; min: number; max: number; names: readonly string[] };
 
 /** Parses a cron expression. Returns an error message for the user if it is invalid. */
 export function parseCron(text: string): CronTimes | string {
   const trimmed = text.trim().toLowerCase();
-  const known = Object.hasOwn(MACROS, trimmed) ? MACROS[trimmed] : undefined;
-  if (trimmed.startsWith("@") && known === undefined) {
+  const macro = Object.hasOwn(MACROS, trimmed) ? MACROS[trimmed] : undefined;
+  if (trimmed.startsWith("@") && macro === undefined) {
     return `${trimmed} is not a known macro: use ${Object.keys(MACROS).join(", ")}, or five fields`;
   }
-  const parts = (known ?? trimmed).split(/\s+/);
+  const parts = (macro ?? trimmed).split(/\s+/);
   if (parts.length !== FIELDS.length) {
     return `the cron expression has ${parts.length} fields: use five (minute, hour, day of month, month, day of week), such as "0 3 * * *"`;
   }
@@ -74,40 +74,41 @@ export function parseCron(text: string): CronTimes | string {
   if (!minutes || !hours || !days || !months || !weekdays)
     return "the cron expression cannot be parsed";
   if (weekdays.has(7)) weekdays.add(0);
-  const isAny = (index: number) => parts[index]?.startsWith("*") === true;
+  const isWildcard = (index: number) => parts[index]?.startsWith("*") === true;
   return {
     minutes,
     hours,
     days,
     months,
     weekdays,
-    isEitherDay: !isAny(2) && !isAny(4),
+    isEitherDay: !isWildcard(2) && !isWildcard(4),
     isEveryHour: hours.size === 24,
   };
 }
 
 function readField(text: string, field: Field): Set<number> | string {
-  const found = new Set<number>();
+  const values = new Set<number>();
   for (const item of text.split(",")) {
     const match = /^(\*|([a-z0-9]+)(?:-([a-z0-9]+))?)(?:\/(\d{1,3}))?$/.exec(item);
     const [, range = "", first = "", last, step = "1"] = match ?? [];
     const from = range === "*" ? field.min : readNumber(first, field);
     // A step without an end, such as `5/10`, runs to the field's maximum.
-    const open = match?.[4] === undefined ? from : field.max;
-    const to = range === "*" ? field.max : last === undefined ? open : readNumber(last, field);
-    const by = Number(step);
-    if (!match || from === undefined || to === undefined || from > to || by === 0) {
+    const defaultEnd = match?.[4] === undefined ? from : field.max;
+    const to =
+      range === "*" ? field.max : last === undefined ? defaultEnd : readNumber(last, field);
+    const stepSize = Number(step);
+    if (!match || from === undefined || to === undefined || from > to || stepSize === 0) {
       const names = field.names.length > 0 ? ` (or ${field.names.slice(0, 2).join(", ")}, …)` : "";
-      return `"${item}" is not a valid ${field.what}: use ${field.min} to ${field.max}${names}, a range such as ${field.min + 1}-${field.min + 5}, a step such as */5, or *`;
+      return `"${item}" is not a valid ${field.label}: use ${field.min} to ${field.max}${names}, a range such as ${field.min + 1}-${field.min + 5}, a step such as */5, or *`;
     }
-    for (let number = from; number <= to; number += by) found.add(number);
+    for (let number = from; number <= to; number += stepSize) values.add(number);
   }
-  return found;
+  return values;
 }
 
 function readNumber(text: string, { min, max, names }: Field): number | undefined {
-  const named = names.indexOf(text);
-  if (named >= 0) return named + min;
+  const nameIndex = names.indexOf(text);
+  if (nameIndex >= 0) return nameIndex + min;
   const number = /^\d{1,2}$/.test(text) ? Number(text) : Number.NaN;
   return number >= min && number <= max ? number : undefined;
 }
@@ -159,9 +160,9 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
   for (let step = 0; step < STEPS_MAX && atMs <= endMs; step += 1) {
     const clock = zone.clockAt(atMs);
     let minutes = 1;
-    if (!isDay(times, clock)) {
-      // This day does not match. Jump to 22:00 instead of midnight, because a daylight-saving change can shorten the
-      // day by up to two hours, and a longer jump could skip the start of the next day.
+    if (!matchesDay(times, clock)) {
+      // This day does not match, so skip ahead. Go to 22:00 instead of midnight: a daylight-saving change can shorten
+      // the day by up to two hours, so a longer jump could miss the start of the next day.
       minutes = Math.max(1, 22 - clock.hour) * HOUR_MINUTES - clock.minute;
     } else if (!times.hours.has(clock.hour)) minutes = HOUR_MINUTES - clock.minute;
     else if (times.minutes.has(clock.minute) && !isRepeatedLocalTime(times, zone, clock, atMs))
@@ -171,7 +172,7 @@ export function nextTime(times: CronTimes, zone: TimeZone, afterMs: UnixMs): Uni
   return undefined;
 }
 
-function isDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock): boolean {
+function matchesDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock): boolean {
   if (!months.has(clock.month)) return false;
   const isDayOfMonth = days.has(clock.day);
   const isWeekday = weekdays.has(clock.weekday);
@@ -179,7 +180,7 @@ function isDay({ months, days, weekdays, isEitherDay }: CronTimes, clock: Clock)
 }
 
 /** The possible sizes of a backward clock change. It is an hour in most places. */
-const PUT_BACK_MINUTES = [30, 60, 90, 120, 150, 180];
+const CLOCK_SHIFT_MINUTES = [30, 60, 90, 120, 150, 180];
 
 /** Reports whether this local time is occurring for the second time today, because the clocks were put back. */
 function isRepeatedLocalTime(
@@ -189,8 +190,8 @@ function isRepeatedLocalTime(
   atMs: UnixMs,
 ): boolean {
   if (times.isEveryHour) return false;
-  return PUT_BACK_MINUTES.some((minutes) => {
-    const before = zone.clockAt(atMs - minutes * MINUTE_MS);
-    return before.hour === clock.hour && before.minute === clock.minute;
+  return CLOCK_SHIFT_MINUTES.some((minutes) => {
+    const earlier = zone.clockAt(atMs - minutes * MINUTE_MS);
+    return earlier.hour === clock.hour && earlier.minute === clock.minute;
   });
 }

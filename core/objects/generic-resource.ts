@@ -16,12 +16,12 @@ export type GenericResource =
 export function readGenericResources(list: readonly unknown[]): GenericResource[] {
   const resources: GenericResource[] = [];
   for (const item of list) {
-    const { Kind, Value } = partOf(item, "NamedResourceSpec") ?? {};
+    const { Kind, Value } = objectField(item, "NamedResourceSpec") ?? {};
     if (typeof Kind === "string" && typeof Value === "string" && Kind && Value) {
       resources.push({ NamedResourceSpec: { Kind, Value } });
       continue;
     }
-    const discrete = partOf(item, "DiscreteResourceSpec") ?? {};
+    const discrete = objectField(item, "DiscreteResourceSpec") ?? {};
     if (typeof discrete["Kind"] === "string" && typeof discrete["Value"] === "number") {
       const { Kind, Value } = discrete;
       if (Kind && Value > 0) resources.push({ DiscreteResourceSpec: { Kind, Value } });
@@ -30,7 +30,7 @@ export function readGenericResources(list: readonly unknown[]): GenericResource[
   return resources;
 }
 
-function partOf(item: unknown, name: string): Record<string, unknown> | undefined {
+function objectField(item: unknown, name: string): Record<string, unknown> | undefined {
   if (typeof item !== "object" || item === null) return undefined;
   const part = Object.entries(item).find(([key]) => key === name)?.[1] as unknown;
   // The value is known to be an object. Callers check each of its fields.
@@ -47,13 +47,14 @@ function textOf(value: unknown): string {
  */
 export function genericReservationProblem(list: readonly unknown[]): string | undefined {
   for (const item of list) {
-    const named = partOf(item, "NamedResourceSpec");
+    const named = objectField(item, "NamedResourceSpec");
     // A service may reserve only an amount of a resource, not a named resource. The error message comes from SwarmKit
     // api/genericresource/validate.go.
     if (named) return `invalid argument for resource ${textOf(named["Kind"])}`;
-    const { Kind, Value } = partOf(item, "DiscreteResourceSpec") ?? {};
-    const isWhole = Value === undefined || (Number.isSafeInteger(Value) && Number(Value) >= 0);
-    if (typeof Kind !== "string" || Kind === "" || !isWhole) {
+    const { Kind, Value } = objectField(item, "DiscreteResourceSpec") ?? {};
+    const isValidAmount =
+      Value === undefined || (Number.isSafeInteger(Value) && Number(Value) >= 0);
+    if (typeof Kind !== "string" || Kind === "" || !isValidAmount) {
       return "invalid generic resource reservation: it must be a DiscreteResourceSpec with a Kind and a non-negative integer Value";
     }
   }
@@ -67,8 +68,8 @@ export function resourceEnvironment(resources: readonly GenericResource[]): stri
     const { Kind, Value } =
       "NamedResourceSpec" in resource ? resource.NamedResourceSpec : resource.DiscreteResourceSpec;
     const name = `DOCKER_RESOURCE_${Kind.toUpperCase()}`;
-    const found = values.get(name);
-    if (found) found.push(String(Value));
+    const existing = values.get(name);
+    if (existing) existing.push(String(Value));
     else values.set(name, [String(Value)]);
   }
   return [...values].map(([name, list]) => `${name}=${list.join(",")}`);

@@ -46,8 +46,8 @@ export function replacesRuns({ Labels: labels }: ServiceSpec): boolean {
  * The maximum number of cached next-run times. They are cached because the leader needs them after every state change,
  * and finding a distant time takes hundreds of search steps.
  */
-const KNOWN_MAX = 1_000;
-const known = new Map<string, UnixMs | undefined>();
+const CACHE_SIZE_MAX = 1_000;
+const nextTimeCache = new Map<string, UnixMs | undefined>();
 
 /** Returns a cron job's first scheduled time after `sinceMs`, or undefined for other services and invalid labels. */
 export function nextRunAfter(spec: ServiceSpec, sinceMs: UnixMs): UnixMs | undefined {
@@ -61,11 +61,12 @@ export function nextRunAfter(spec: ServiceSpec, sinceMs: UnixMs): UnixMs | undef
 export function nextTimeOf(labels: Labels, sinceMs: UnixMs): UnixMs | undefined {
   if (labels[SCHEDULE_LABEL] === undefined) return undefined;
   const key = [sinceMs, labels[TIME_ZONE_LABEL], labels[SCHEDULE_LABEL]].join(" ");
-  if (known.has(key)) return known.get(key);
-  if (known.size >= KNOWN_MAX) known.clear();
-  const read = parse(labels);
-  const atMs = typeof read === "string" ? undefined : nextTime(read.times, read.zone, sinceMs);
-  known.set(key, atMs);
+  if (nextTimeCache.has(key)) return nextTimeCache.get(key);
+  if (nextTimeCache.size >= CACHE_SIZE_MAX) nextTimeCache.clear();
+  const schedule = parse(labels);
+  const atMs =
+    typeof schedule === "string" ? undefined : nextTime(schedule.times, schedule.zone, sinceMs);
+  nextTimeCache.set(key, atMs);
   return atMs;
 }
 
@@ -80,9 +81,9 @@ export function scheduleProblem(spec: ServiceSpec): string | undefined {
   if (!isJob(spec)) {
     return `label ${SCHEDULE_LABEL}: a ${modeOf(spec)} service cannot have a schedule: use mode replicated-job or global-job, or remove the label`;
   }
-  const read = parse(labels);
-  if (typeof read === "string") return read;
-  if (nextTime(read.times, read.zone, 0) !== undefined) return undefined;
+  const schedule = parse(labels);
+  if (typeof schedule === "string") return schedule;
+  if (nextTime(schedule.times, schedule.zone, 0) !== undefined) return undefined;
   return `label ${SCHEDULE_LABEL}: "${labels[SCHEDULE_LABEL]}" never matches: use a day that exists in that month`;
 }
 

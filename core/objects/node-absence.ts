@@ -14,8 +14,7 @@ export const DOWN_AFTER_LABEL = "shoal.down-after";
 export const RESTART_HOLD_LABEL = "shoal.restart-hold";
 /**
  * How long the leader waits for a restarting agent before it reschedules the node's tasks. An agent restart takes about
- * ten seconds. The leader does not wait for a host that reboots, because its agent announces a shutdown instead of a
- * restart.
+ * ten seconds. This wait does not apply when the whole host reboots.
  */
 export const RESTART_HOLD_MS_DEFAULT = 30_000;
 /**
@@ -26,26 +25,26 @@ const UPGRADE_HOLD_MS_DEFAULT = 150_000;
 const ABSENCE_MS_MAX = 24 * 3_600_000;
 
 /** A worker whose `shoal.down-after` label is at least this long sends only one heartbeat a minute, to save traffic. */
-const QUIET_FROM_MS = 300_000;
+const SLOW_HEARTBEAT_THRESHOLD_MS = 300_000;
 /**
  * The heartbeat timeout, in heartbeat periods, for a worker that sends only one heartbeat a minute. It tolerates one
  * missed heartbeat, but not two.
  */
-const QUIET_MISSED_MAX = 2.5;
+const SLOW_HEARTBEAT_MISSED_MAX = 2.5;
 
 /**
  * Reports whether the node sends only one heartbeat a minute to save traffic. Managers never do, because they exchange
  * Raft traffic anyway.
  */
-const isQuiet = (node: Pick<NodeObject, "spec" | "role">) =>
-  node.role === "worker" && downAfterMs(node) >= QUIET_FROM_MS;
+const hasSlowHeartbeat = (node: Pick<NodeObject, "spec" | "role">) =>
+  node.role === "worker" && downAfterMs(node) >= SLOW_HEARTBEAT_THRESHOLD_MS;
 
 /** Returns the node's heartbeat period, given the cluster's `periodMs`. */
 export function heartbeatPeriodOf(
   node: Pick<NodeObject, "spec" | "role">,
   periodMs: number,
 ): number {
-  return isQuiet(node) ? Math.max(periodMs, HEARTBEAT_PERIOD_MS_MAX) : periodMs;
+  return hasSlowHeartbeat(node) ? Math.max(periodMs, HEARTBEAT_PERIOD_MS_MAX) : periodMs;
 }
 
 /** Returns how long after its last heartbeat the node counts as unreachable, given the cluster's `periodMs`. */
@@ -54,7 +53,9 @@ export function heartbeatTimeoutMs(
   periodMs: number,
 ): number {
   const expiryMs = periodMs * HEARTBEAT_MISSED_MAX;
-  return isQuiet(node) ? Math.max(expiryMs, HEARTBEAT_PERIOD_MS_MAX * QUIET_MISSED_MAX) : expiryMs;
+  return hasSlowHeartbeat(node)
+    ? Math.max(expiryMs, HEARTBEAT_PERIOD_MS_MAX * SLOW_HEARTBEAT_MISSED_MAX)
+    : expiryMs;
 }
 
 /**
@@ -66,8 +67,8 @@ export function downAfterMs({ spec }: Pick<NodeObject, "spec">): number {
 }
 
 export function restartHoldMs({ spec }: Pick<NodeObject, "spec">, isUpgrade = false): number {
-  const usualMs = isUpgrade ? UPGRADE_HOLD_MS_DEFAULT : RESTART_HOLD_MS_DEFAULT;
-  return durationOf(spec.Labels, RESTART_HOLD_LABEL) ?? usualMs;
+  const defaultMs = isUpgrade ? UPGRADE_HOLD_MS_DEFAULT : RESTART_HOLD_MS_DEFAULT;
+  return durationOf(spec.Labels, RESTART_HOLD_LABEL) ?? defaultMs;
 }
 
 /**

@@ -11,21 +11,22 @@ const UNITS = [
 
 /** Formats a skew, such as "2 days ahead" or "1 hour behind". Returns undefined if it is within the tolerance. */
 export function describeAhead(aheadMs: number): string | undefined {
-  const byMs = Math.abs(aheadMs);
-  if (byMs < CLOCK_TOLERANCE_MS) return undefined;
-  const [unit, unitMs] = UNITS.find(([, ms]) => byMs >= ms * 0.99) ?? UNITS[2];
-  const count = Math.round(byMs / unitMs);
+  const skewMs = Math.abs(aheadMs);
+  if (skewMs < CLOCK_TOLERANCE_MS) return undefined;
+  const [unit, unitMs] = UNITS.find(([, ms]) => skewMs >= ms * 0.99) ?? UNITS[2];
+  const count = Math.round(skewMs / unitMs);
   return `${count} ${unit}${count === 1 ? "" : "s"} ${aheadMs > 0 ? "ahead" : "behind"}`;
 }
 
 /**
- * Returns the correction that a manager must apply to its current cluster time. Each input is the offset of a clock
- * from that time: `own` for this manager's clock, and `told` for those of the other managers. The result is the offset
- * on which a majority agrees, or `own` if there is no majority.
+ * Finds the time on which most managers' clocks agree. All values are offsets from this manager's current estimate of
+ * the cluster time: `ownOffsetMs` for its own clock, and `peerOffsetsMs` for the other managers' clocks. Returns the
+ * offset on which a majority agrees, or `ownOffsetMs` if there is no majority.
  */
-export function agreedAheadMs(own: number, told: readonly number[]): number {
-  const votes = [own, ...told];
-  const isAgreed = (one: number) =>
-    votes.filter((other) => Math.abs(other - one) < CLOCK_TOLERANCE_MS).length > votes.length / 2;
-  return votes.find(isAgreed) ?? own;
+export function agreedAheadMs(ownOffsetMs: number, peerOffsetsMs: readonly number[]): number {
+  const votes = [ownOffsetMs, ...peerOffsetsMs];
+  const hasMajority = (candidate: number) =>
+    votes.filter((other) => Math.abs(other - candidate) < CLOCK_TOLERANCE_MS).length >
+    votes.length / 2;
+  return votes.find(hasMajority) ?? ownOffsetMs;
 }

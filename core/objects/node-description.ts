@@ -22,14 +22,14 @@ export function boundDescription(description: NodeDescription): NodeDescription 
   const { Resources, Engine, cut: _, ...rest } = description;
   const { Labels = {}, Plugins = [], ...engine } = Engine;
   const { GenericResources = [], ...resources } = Resources;
-  const fixed = sizeOf({ ...rest, Resources: resources, Engine: engine });
-  let room = Math.max(DESCRIPTION_BYTES_MAX - CUT_BYTES - fixed, LISTS_BYTES_MIN);
-  const lacks: string[] = [];
+  const fixedBytes = sizeOf({ ...rest, Resources: resources, Engine: engine });
+  let budgetBytes = Math.max(DESCRIPTION_BYTES_MAX - CUT_BYTES - fixedBytes, LISTS_BYTES_MIN);
+  const omitted: string[] = [];
   const keep = <T>(items: readonly T[], noun: string): T[] => {
-    const { kept, bytes } = shortest(items, room);
-    room -= bytes;
+    const { kept, bytes } = shortestItems(items, budgetBytes);
+    budgetBytes -= bytes;
     if (kept.length < items.length) {
-      lacks.push(`${items.length - kept.length} of ${items.length} ${noun}`);
+      omitted.push(`${items.length - kept.length} of ${items.length} ${noun}`);
     }
     return kept;
   };
@@ -48,21 +48,21 @@ export function boundDescription(description: NodeDescription): NodeDescription 
       ...(keptLabels.length > 0 ? { Labels: Object.fromEntries(keptLabels) } : {}),
       ...(Plugins.length > 0 ? { Plugins: keptPlugins } : {}),
     },
-    cut: `${lacks.join(", ")} were omitted, longest first: a node's description is limited to ${DESCRIPTION_BYTES_MAX} bytes`,
+    cut: `${omitted.join(", ")} were omitted, longest first: a node's description is limited to ${DESCRIPTION_BYTES_MAX} bytes`,
   };
 }
 
 /** The number of bytes reserved for the description's `cut` field, which says what was omitted. */
 const CUT_BYTES = 512;
 
-/** Returns the shortest items that together fit in `room` bytes, in their original order. */
-function shortest<T>(items: readonly T[], room: number): { kept: T[]; bytes: number } {
+/** Returns the shortest items that together fit in `budgetBytes` bytes, in their original order. */
+function shortestItems<T>(items: readonly T[], budgetBytes: number): { kept: T[]; bytes: number } {
   const sized = items.map((item, at) => ({ item, at, bytes: sizeOf(item) + 1 }));
   sized.sort((a, b) => a.bytes - b.bytes || a.at - b.at);
   let bytes = 0;
-  const kept = sized.filter((one) => {
-    if (bytes + one.bytes > room) return false;
-    bytes += one.bytes;
+  const kept = sized.filter((entry) => {
+    if (bytes + entry.bytes > budgetBytes) return false;
+    bytes += entry.bytes;
     return true;
   });
   kept.sort((a, b) => a.at - b.at);

@@ -6,12 +6,14 @@ import type { Labels, ObjectMeta } from "./object-meta.ts";
 export type NodeRole = "worker" | "manager";
 export type NodeAvailability = "active" | "pause" | "drain";
 /**
- * | State | The node | Its tasks |
- * |---|---|---|
- * | `ready` | has a session, or lost it only a moment ago | get traffic |
- * | `unknown` | has just joined, is restarting its agent, or has an engine outage | get traffic, and are not replaced |
- * | `disconnected` | is unreachable, but not marked down yet (dispatcher/absence.ts) | get no traffic; not replaced |
- * | `down` | is considered lost until it returns | are replaced elsewhere, but not stopped |
+ * A node's state, and its effect on the node's tasks:
+ *
+ * - `ready`: the node is connected, or lost its connection only a moment ago. Its tasks get traffic.
+ * - `unknown`: the node has just joined, its agent is restarting, or its Docker Engine is down. Its tasks get traffic
+ *   and are not replaced.
+ * - `disconnected`: the node is unreachable, but not marked down yet (dispatcher/absence.ts). Its tasks get no traffic
+ *   and are not replaced.
+ * - `down`: the node is considered lost until it returns. Its tasks are replaced on other nodes, but not stopped.
  */
 export type NodeState = "unknown" | "down" | "ready" | "disconnected";
 
@@ -54,12 +56,13 @@ export type NodeDescription = {
    */
   isLetThrough?: boolean;
   /**
-   * The object kinds that the node supports (KNOWN_KINDS). Only kinds added after version 0.1.0 are listed. Not in the
-   * Docker API.
+   * The kinds of store object that the node's version supports (KNOWN_KINDS). Only kinds added after version 0.1.0 are
+   * listed. Not in the Docker API.
    */
   knows?: string[];
   /**
-   * Describes a firewall problem that blocks traffic from other nodes, and its fix. Shown as the node's status message.
+   * A message that describes a firewall problem on the host and how to fix it. Set if the firewall blocks traffic from
+   * other nodes. It is shown as the node's status message.
    */
   firewall?: string;
   /**
@@ -67,7 +70,10 @@ export type NodeDescription = {
    * API.
    */
   engineOutage?: EngineOutage;
-  /** Describes the list items that were dropped to limit the size (node-description.ts). Not in the Docker API. */
+  /**
+   * A message that says which labels, plugins or resources were left out because the description was too large
+   * (node-description.ts). Not in the Docker API.
+   */
   cut?: string;
 };
 /**
@@ -115,7 +121,10 @@ export type NodeObject = ObjectMeta & {
     /** The remote address of the node's session, without the port. */
     addr: string;
   };
-  /** The role in the node's certificate. It follows `spec.Role` once a promotion or demotion takes effect. */
+  /**
+   * The node's actual role, as stated in its certificate. It changes to `spec.Role` once a promotion or demotion takes
+   * effect.
+   */
   role: NodeRole;
   /** The `host:port` at which other nodes reach this manager's RPC server. Present while the node is a Raft member. */
   managerAddr?: string;
@@ -136,7 +145,8 @@ export type NodeObject = ObjectMeta & {
   /** The latest certificate that the node presented in a session (core/ca/last-certificate.ts), if one is recorded. */
   certificate?: PresentedCertificate;
   /**
-   * The feature level of the node's binary as of its last session (core/store/levels.ts). The default is FIRST_LEVEL.
+   * The highest feature level (protocol version) that the node's binary supported when it last connected
+   * (core/store/levels.ts). The default is FIRST_LEVEL.
    */
   level?: number;
   /**

@@ -73,7 +73,7 @@ export type Service = ObjectMeta & {
   };
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
-  /** Stateful services only (stateful.ts): each slot's pinned node and addresses, by slot number. */
+  /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */
   slots?: Record<number, SlotRecord>;
 };
 

@@ -24,8 +24,8 @@ export type Dependency = { serviceName: string; condition: StartCondition };
  * rejects such labels.
  */
 export function dependenciesOf(labels: Labels | undefined): Dependency[] {
-  const read = parse(labels?.[DEPENDS_ON_LABEL]);
-  return typeof read === "string" ? [] : read;
+  const parsed = parse(labels?.[DEPENDS_ON_LABEL]);
+  return typeof parsed === "string" ? [] : parsed;
 }
 
 /** Formats dependencies as the label's value. */
@@ -41,18 +41,18 @@ export function dependencyProblem(
   spec: ServiceSpec,
   others: readonly ServiceSpec[],
 ): string | undefined {
-  const read = parse(spec.Labels?.[DEPENDS_ON_LABEL]);
-  if (typeof read === "string") return read;
-  if (read.length === 0) return undefined;
+  const parsed = parse(spec.Labels?.[DEPENDS_ON_LABEL]);
+  if (typeof parsed === "string") return parsed;
+  if (parsed.length === 0) return undefined;
   const byName = new Map(others.map((other) => [other.Name, other]));
-  for (const dependency of read) {
+  for (const dependency of parsed) {
     const other = byName.get(dependency.serviceName);
-    const misfit = other && whyUnsatisfiable(dependency, other);
-    if (misfit !== undefined) return misfit;
+    const problem = other && whyUnsatisfiable(dependency, other);
+    if (problem !== undefined) return problem;
   }
-  const circle = findCycle(spec, byName);
-  if (circle === undefined) return undefined;
-  return `${circle.join(" waits for ")}, so none of them would ever start: remove one of these dependencies`;
+  const cycle = findCycle(spec, byName);
+  if (cycle === undefined) return undefined;
+  return `${cycle.join(" waits for ")}, so none of them would ever start: remove one of these dependencies`;
 }
 
 /**
@@ -72,21 +72,22 @@ export function whyUnsatisfiable({ condition }: Dependency, spec: ServiceSpec): 
 
 function parse(text: string | undefined): Dependency[] | string {
   if (text === undefined) return [];
-  const found = new Map<string, Dependency>();
+  const dependencies = new Map<string, Dependency>();
   for (const part of text.split(",")) {
-    const [serviceName = "", condition = "started", ...more] = part.trim().split(":");
-    const known = CONDITIONS.find((one) => one === condition);
-    if (serviceName === "" || more.length > 0) {
+    const [serviceName = "", condition = "started", ...extra] = part.trim().split(":");
+    const validCondition = CONDITIONS.find((name) => name === condition);
+    if (serviceName === "" || extra.length > 0) {
       return `"${part}" is not a valid dependency: use a comma-separated list of <service> or <service>:<condition>`;
     }
-    if (known === undefined) {
+    if (validCondition === undefined) {
       return `"${condition}" is not a valid condition: use ${CONDITIONS.join(", ")}`;
     }
-    if (found.has(serviceName)) return `${serviceName} is listed twice: remove the duplicate`;
-    found.set(serviceName, { serviceName, condition: known });
+    if (dependencies.has(serviceName))
+      return `${serviceName} is listed twice: remove the duplicate`;
+    dependencies.set(serviceName, { serviceName, condition: validCondition });
   }
-  if (found.size <= DEPENDENCIES_MAX) return [...found.values()];
-  return `the label lists ${found.size} services, but the limit is ${DEPENDENCIES_MAX}`;
+  if (dependencies.size <= DEPENDENCIES_MAX) return [...dependencies.values()];
+  return `the label lists ${dependencies.size} services, but the limit is ${DEPENDENCIES_MAX}`;
 }
 
 /**
@@ -98,8 +99,8 @@ function findCycle(
   byName: ReadonlyMap<string, ServiceSpec>,
 ): string[] | undefined {
   const cameFrom = new Map<string, string>();
-  const waiting = [spec];
-  for (let next = waiting.pop(); next; next = waiting.pop()) {
+  const stack = [spec];
+  for (let next = stack.pop(); next; next = stack.pop()) {
     for (const { serviceName } of dependenciesOf(next.Labels)) {
       if (serviceName === spec.Name) {
         const names = [spec.Name];
@@ -111,7 +112,7 @@ function findCycle(
       const other = byName.get(serviceName);
       if (!other || cameFrom.has(serviceName)) continue;
       cameFrom.set(serviceName, next.Name);
-      waiting.push(other);
+      stack.push(other);
     }
   }
   return undefined;

@@ -17,13 +17,13 @@ import { modeOf, replicasOf, type Service, type ServiceSpec } from "./service.ts
 import type { Task } from "./task.ts";
 
 /**
- * The pinned node and the addresses of one slot of a stateful service. They are kept, even while the slot has no task,
- * until a user removes them.
+ * The node and IP addresses to which one slot (replica) of a stateful service is pinned. They are kept until a user
+ * removes them, even while the slot has no task.
  */
 export type SlotRecord = {
   /**
-   * The node to which the slot is pinned (its "home"). If it is absent, the slot has been unpinned, and will be pinned
-   * to the next node that the scheduler chooses.
+   * The node to which the slot is pinned. If absent, the slot is unpinned, and will be pinned to the next node that the
+   * scheduler chooses.
    */
   nodeId?: NodeId;
   /** The slot's addresses by overlay network, without prefix length. */
@@ -90,10 +90,13 @@ export function forgetSlot(service: Service, slot: number): NonNullable<Service[
   return rest;
 }
 
-/** Returns an error message if a manual rollback to `to` would unpin the service's slots, or undefined otherwise. */
-export function rollbackProblem({ spec, slots }: Service, to: ServiceSpec): string | undefined {
+/**
+ * Checks whether a service can be rolled back to the spec `target`. Returns an error message if the service is stateful
+ * and `target` is not, because the replicas would lose their pinned nodes.
+ */
+export function rollbackProblem({ spec, slots }: Service, target: ServiceSpec): string | undefined {
   const numbers = Object.keys(slots ?? {});
-  if (!isStateful(spec) || isStateful(to) || numbers.length === 0) return undefined;
+  if (!isStateful(spec) || isStateful(target) || numbers.length === 0) return undefined;
   const command = `docker service update --label-rm ${STATEFUL_LABEL} ${spec.Name}`;
   return `service ${spec.Name} was not stateful before, so a rollback would unpin its slots (${numbers.join(", ")}); revert the other settings with docker service update, or remove the label if that is intended (${command})`;
 }
@@ -102,13 +105,13 @@ export function rollbackProblem({ spec, slots }: Service, to: ServiceSpec): stri
 export function statefulProblem(spec: ServiceSpec): string | undefined {
   const labels = spec.Labels ?? {};
   const value = labels[STATEFUL_LABEL];
-  const after = labels[REPLACE_AFTER_LABEL];
+  const replaceAfter = labels[REPLACE_AFTER_LABEL];
   const order = labels[ORDER_LABEL];
   if (value !== undefined && value !== "true") {
     return `label ${STATEFUL_LABEL}: "${value}" is not valid: use true, or remove the label`;
   }
-  if (after !== undefined && readReplaceAfter(after) === undefined) {
-    return `label ${REPLACE_AFTER_LABEL}: "${after}" is not a duration: use a value such as 10m or 24h, or never`;
+  if (replaceAfter !== undefined && readReplaceAfter(replaceAfter) === undefined) {
+    return `label ${REPLACE_AFTER_LABEL}: "${replaceAfter}" is not a duration: use a value such as 10m or 24h, or never`;
   }
   if (order !== undefined && order !== "parallel" && order !== "ordered") {
     return `label ${ORDER_LABEL}: "${order}" is not a valid order: use ordered or parallel`;
@@ -123,10 +126,10 @@ function shapeProblem(spec: ServiceSpec): string | undefined {
   if (!isStateful(spec)) {
     return `label ${STATEFUL_LABEL}: a ${modeOf(spec)} service cannot be stateful: use replicated mode, or remove the label`;
   }
-  for (const part of ["UpdateConfig", "RollbackConfig"] as const) {
-    if (spec[part]?.Order !== "start-first") continue;
-    const flag = part === "UpdateConfig" ? "--update-order" : "--rollback-order";
-    return `label ${STATEFUL_LABEL}: ${part} has order start-first, which runs two tasks of a slot at once: use ${flag} stop-first`;
+  for (const field of ["UpdateConfig", "RollbackConfig"] as const) {
+    if (spec[field]?.Order !== "start-first") continue;
+    const flag = field === "UpdateConfig" ? "--update-order" : "--rollback-order";
+    return `label ${STATEFUL_LABEL}: ${field} has order start-first, which runs two tasks of a slot at once: use ${flag} stop-first`;
   }
   const longest = `${spec.Name}-${replicasOf(spec)}`;
   if (longest.length <= NAME_LENGTH_MAX) return undefined;

@@ -130,7 +130,10 @@ export const TASK_STATE_ORDER = {
   orphaned: 832,
 } as const;
 export type TaskState = keyof typeof TASK_STATE_ORDER;
-/** The state that the managers want: prepared but not started, running, run to completion, stopped, or deleted. */
+/**
+ * The state in which the managers want a task to be. `ready` means prepared but not started, `complete` means run to
+ * completion, `shutdown` means stopped, and `remove` means deleted.
+ */
 export type DesiredState = "ready" | "running" | "complete" | "shutdown" | "remove";
 
 export function taskStateAtLeast(state: TaskState, other: TaskState): boolean {
@@ -152,7 +155,7 @@ export function isTaskAlive({ status }: Pick<Task, "status">): boolean {
 export type TaskStatus = {
   state: TaskState;
   atMs: UnixMs;
-  /** A message as in Docker Swarm: created, pending task scheduling, …, started, finished, shutdown. */
+  /** A short status text, as in Docker Swarm, such as "created", "pending task scheduling", "started" or "finished". */
   message: string;
   err?: string;
   container?: { id: string; pid: number; exitCode: number };
@@ -238,8 +241,8 @@ export type Task = ObjectMeta & {
    */
   replaces?: TaskId;
   /**
-   * Set if this task replaces a task that had to leave its node, for example because of a drain. It gives that node and
-   * the reason.
+   * Set if this task replaces a task that was evicted from its node, for example by a drain. `nodeId` is that node, and
+   * `why` is the reason.
    */
   movedFrom?: { nodeId: NodeId; why: string };
   /**
@@ -262,8 +265,8 @@ export type Task = ObjectMeta & {
    */
   portsSeenBefore?: PortSeen[];
   /**
-   * Overrides `createdAtMs` when the tasks of a slot are sorted. It is set if a clock change would otherwise sort this
-   * task before its predecessors. Older managers ignore it.
+   * A timestamp that is used instead of `createdAtMs` to sort the tasks of a slot. It is set if the clock went back, so
+   * that this task still sorts after the tasks that it replaces. Older managers ignore it.
    */
   orderMs?: UnixMs;
   /**

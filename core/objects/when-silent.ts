@@ -47,11 +47,11 @@ export function whenSilentProblem(spec: ServiceSpec): string | undefined {
   const { Labels: labels } = spec;
   const text = labels?.[WHEN_SILENT_LABEL];
   if (text === undefined) return undefined;
-  const about = `label ${WHEN_SILENT_LABEL}: "${text}"`;
-  if (isJob(spec)) return `${about} does not apply to jobs: remove the label`;
+  const prefix = `label ${WHEN_SILENT_LABEL}: "${text}"`;
+  if (isJob(spec)) return `${prefix} does not apply to jobs: remove the label`;
   if (isStateful(spec)) {
-    return `${about} does not apply to stateful services, whose tasks always stay on their node: remove the label`;
+    return `${prefix} does not apply to stateful services, whose tasks always stay on their node: remove the label`;
   }
   if (text === "replace" || text === "stay" || stopsAfterMs(labels) !== undefined) return undefined;
-  return `${about} is not valid: use replace, stay, or stop:<duration> from 10s to 24h, such as stop:1m`;
+  return `${prefix} is not valid: use replace, stay, or stop:<duration> from 10s to 24h, such as stop:1m`;
 }

@@ -32,10 +32,10 @@ export function parseConstraints(list: readonly string[]): Constraint[] {
 /** Parses one constraint, or returns Docker Swarm's error message for it. */
 function parseConstraint(text: string): Constraint | string {
   for (const operator of OPERATORS) {
-    const at = text.indexOf(operator);
-    if (at < 0) continue;
-    const key = text.slice(0, at).trim();
-    const value = text.slice(at + operator.length).trim();
+    const position = text.indexOf(operator);
+    if (position < 0) continue;
+    const key = text.slice(0, position).trim();
+    const value = text.slice(position + operator.length).trim();
     if (!KEY_PATTERN.test(key)) return `key '${key}' is invalid`;
     if (!VALUE_PATTERN.test(value)) return `value '${value}' is invalid`;
     return { key, operator, value };
@@ -71,10 +71,10 @@ function satisfies({ key, operator, value }: Constraint, node: NodeObject): bool
     const isInside = isAddressIn(node.status.addr, value);
     return isInside !== undefined && isInside === (operator === "==");
   }
-  const found = attributeOf(node, key, lowerKey);
-  if (found === undefined) return false;
+  const actual = attributeOf(node, key, lowerKey);
+  if (actual === undefined) return false;
   const normalise = lowerKey === "node.platform.arch" ? architectureOf : lower;
-  return (normalise(found) === normalise(value)) === (operator === "==");
+  return (normalise(actual) === normalise(value)) === (operator === "==");
 }
 
 function lower(text: string): string {

@@ -1,7 +1,7 @@
 /**
- * A task is disconnected ("away") if it should be running but its node is down. Its container may still be running, so
- * the task is replaced but not stopped. It does not count as a replica while the node is down. When the node returns,
- * the slot has two tasks, and the one that has served longer is kept (`stopDuplicates` in update.ts and jobs.ts).
+ * A task is "disconnected" if it should be running but its node is down. Its container may still be running, so the
+ * task is replaced but not stopped. It does not count as a replica while the node is down. When the node returns, the
+ * replica has two tasks, and the task that has served longer is kept (`stopDuplicates` in update.ts and jobs.ts).
  *
  * This state is derived from the node's status and is not stored. A leader that runs an older version therefore sees
  * only a task on a down node, and stops it as usual.
@@ -13,14 +13,15 @@ import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
 
 /**
- * Reports whether the task may still be running on a node that is down. This applies only to tasks that are meant to be
- * running. Returns false if the node was drained or has left the cluster, because the task must then stop. Stateful
- * tasks (stateful.ts) and tasks with `shoal.when-silent=stay` follow their own rules.
+ * Reports whether the task should be running, but is on a node that is down. Its container may then still be running.
+ *
+ * Returns false if the node was drained or has left the cluster, because the task must then stop. Also returns false
+ * for stateful tasks (stateful.ts) and tasks with `shoal.when-silent=stay`, which have their own rules.
  */
 export function isDisconnected(view: TaskView, task: Task): boolean {
   const { desiredState, status, nodeId } = task;
-  const isLetRun = desiredState === "running" || desiredState === "complete";
-  if (nodeId === undefined || !isLetRun) return false;
+  const shouldBeRunning = desiredState === "running" || desiredState === "complete";
+  if (nodeId === undefined || !shouldBeRunning) return false;
   const node = view.node(nodeId);
   if (node?.status.state !== "down" || node.spec.Availability === "drain" || hasLeft(node)) {
     return false;

@@ -1,6 +1,6 @@
 /**
- * The scheduler's filters, in the order in which they are checked, each with its message for nodes that fail it.
- * Source: SwarmKit manager/scheduler/filter.go.
+ * The scheduler's node filters, in the order in which they are checked. Each filter has a message that explains why it
+ * rejected nodes. Source: SwarmKit manager/scheduler/filter.go.
  */
 import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
 import type { ServiceId, TaskId } from "../ids.ts";
@@ -32,7 +32,7 @@ export type Platform = { Architecture?: string; OS?: string };
 
 export type Filter = {
   name: string;
-  check(wish: TaskRequirements, info: NodeInfo): boolean;
+  check(requirements: TaskRequirements, info: NodeInfo): boolean;
   /** Returns the message for `nodeCount` nodes (at least 1) that failed this filter. */
   explain(nodeCount: number): string;
 };
@@ -59,7 +59,7 @@ export function requirementsOf(task: Task, view: Pick<ClusterView, "network">): 
 export const FILTERS: readonly Filter[] = [
   {
     name: "ready",
-    check: (_wish, { node }) =>
+    check: (_requirements, { node }) =>
       node.status.state === "ready" && node.spec.Availability === "active",
     explain: (count) =>
       count === 1
@@ -77,11 +77,11 @@ export const FILTERS: readonly Filter[] = [
   {
     name: "plugin",
     check: ({ plugins }, { node }) => {
-      const found = node.description?.Engine.Plugins;
+      const installed = node.description?.Engine.Plugins;
       // Let a node pass if it reports no plugins at all, because it may still have the required ones.
-      if (plugins.length === 0 || !found || found.length === 0) return true;
+      if (plugins.length === 0 || !installed || installed.length === 0) return true;
       return plugins.every(({ type, name }) =>
-        found.some(
+        installed.some(
           (plugin) => plugin.Type === type && withoutTag(plugin.Name) === withoutTag(name),
         ),
       );
@@ -112,8 +112,9 @@ export const FILTERS: readonly Filter[] = [
   },
   {
     name: "max-replicas",
-    check: (wish, info) =>
-      wish.maxReplicas === 0 || countOtherReplicas(wish, info) < wish.maxReplicas,
+    check: (requirements, info) =>
+      requirements.maxReplicas === 0 ||
+      countOtherReplicas(requirements, info) < requirements.maxReplicas,
     explain: () => "max replicas per node limit exceed",
   },
 ];
@@ -124,22 +125,22 @@ export function countOtherReplicas(
   info: NodeInfo,
 ): number {
   let count = info.countByService.get(serviceId) ?? 0;
-  for (const [taskId, ofService] of info.replaced) {
-    if (ofService === serviceId && taskId !== replaces) count += 1;
+  for (const [taskId, taskServiceId] of info.replaced) {
+    if (taskServiceId === serviceId && taskId !== replaces) count += 1;
   }
   return count;
 }
 
-/** The first filter that the node fails, or `undefined` when it can take the task. */
-export function failedFilter(wish: TaskRequirements, info: NodeInfo): Filter | undefined {
-  return FILTERS.find((filter) => !filter.check(wish, info));
+/** Returns the first filter that rejects the node, or undefined if the node can run the task. */
+export function failedFilter(requirements: TaskRequirements, info: NodeInfo): Filter | undefined {
+  return FILTERS.find((filter) => !filter.check(requirements, info));
 }
 
 /** Builds the "no suitable node" message from the number of nodes that failed each filter, most failures first. */
 export function explain(failures: ReadonlyMap<Filter, number>): string {
   // Break ties by filter order, so that the message does not depend on node IDs.
   const parts = [...failures].sort(
-    ([one, a], [other, b]) => b - a || FILTERS.indexOf(one) - FILTERS.indexOf(other),
+    ([filterA, a], [filterB, b]) => b - a || FILTERS.indexOf(filterA) - FILTERS.indexOf(filterB),
   );
   if (parts.length === 0) return "no suitable node";
   return `no suitable node (${parts.map(([filter, count]) => filter.explain(count)).join("; ")})`;
@@ -148,13 +149,13 @@ export function explain(failures: ReadonlyMap<Filter, number>): string {
 /** Reports whether the list is empty or includes the node's platform. An empty field matches anything. */
 export function supportsPlatform(platforms: readonly Platform[], node: NodeObject): boolean {
   if (platforms.length === 0) return true;
-  const found = node.description?.Platform;
-  if (!found) return false;
+  const nodePlatform = node.description?.Platform;
+  if (!nodePlatform) return false;
   return platforms.some(
     ({ Architecture = "", OS = "" }) =>
       (Architecture === "" ||
-        architectureOf(Architecture) === architectureOf(found.Architecture)) &&
-      (OS === "" || OS.toLowerCase() === found.OS.toLowerCase()),
+        architectureOf(Architecture) === architectureOf(nodePlatform.Architecture)) &&
+      (OS === "" || OS.toLowerCase() === nodePlatform.OS.toLowerCase()),
   );
 }
 

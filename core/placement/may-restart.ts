@@ -21,17 +21,17 @@ export function mayRestart(
   const condition = policy?.Condition ?? "any";
   if (condition === "none") return false;
   // A job's task is never restarted after it has completed, so for jobs the condition `any` behaves like `on-failure`.
-  const isEnough = condition === "on-failure" || task.jobIteration !== undefined;
-  if (isEnough && task.status.state === "complete") return false;
+  const restartsOnlyOnFailure = condition === "on-failure" || task.jobIteration !== undefined;
+  if (restartsOnlyOnFailure && task.status.state === "complete") return false;
   if (!diedByItself(task)) return true;
-  const earlierDeaths = history.filter(
+  const earlierExits = history.filter(
     (other) =>
       other.id !== task.id && other.specVersion === task.specVersion && diedByItself(other),
   );
   return hasAttemptLeft(
     policy,
     task.status.atMs,
-    earlierDeaths.map(({ status }) => status.atMs),
+    earlierExits.map(({ status }) => status.atMs),
   );
 }
 

@@ -4,16 +4,17 @@ import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
 
 /**
- * Classifies a node for a global service or job. `open`: the node should run a task. `closed`: the node is paused or
- * not ready, so it keeps its task but gets no new one. `barred`: the node is drained or does not match the placement
- * rules, so its task must stop.
+ * Decides whether a global service or job should have a task on the node. Returns one of:
+ * - `open`: the node should run a task.
+ * - `closed`: the node is paused or not ready. It keeps its task but gets no new one.
+ * - `barred`: the node is drained or does not match the placement rules, so its task must stop.
  */
 export function nodeFit(service: Service, node: NodeObject): "open" | "closed" | "barred" {
   const placement = service.spec.TaskTemplate.Placement;
-  const isFitting =
+  const matchesPlacement =
     matchesConstraints(placement?.Constraints ?? [], node) &&
     supportsPlatform(placement?.Platforms ?? [], node);
-  if (!isFitting || hasLeft(node) || node.spec.Availability === "drain") return "barred";
+  if (!matchesPlacement || hasLeft(node) || node.spec.Availability === "drain") return "barred";
   const isOpen = node.status.state === "ready" && node.spec.Availability === "active";
   return isOpen ? "open" : "closed";
 }

@@ -37,8 +37,8 @@ export type NodeInfo = {
   countByService: Map<ServiceId, number>;
   count: number;
   /**
-   * Maps old tasks that are being replaced to their service IDs. These tasks keep running only until their replacements
-   * are ready to start. They are not included in `count` or `countByService`.
+   * The node's old tasks that an update is about to replace, mapped to their service IDs. They keep running only until
+   * their replacements are ready to start. They are not included in `count` or `countByService`.
    */
   replaced: Map<TaskId, ServiceId>;
   /** The number of recent task failures on the node, keyed by `<service id>/<spec version>` (see `failureKey`). */
@@ -99,7 +99,9 @@ export function observeNodes(
   // Deduplicate failures, since each is recorded by the failed task and again by its successors.
   const seen = new Set<string>();
   const tasks = view.tasks();
-  const replaced = new Set(tasks.map((task) => (isHeld(task) ? task.replaces : undefined)));
+  const replaced = new Set(
+    tasks.map((task) => (isWaitingToStart(task) ? task.replaces : undefined)),
+  );
   for (const task of tasks) {
     for (const { taskId, nodeId } of failuresUpTo(task, nowMs)) {
       const failures = infos.get(nodeId)?.failures;
@@ -111,18 +113,18 @@ export function observeNodes(
     const info = task.nodeId === undefined ? undefined : infos.get(task.nodeId);
     if (info === undefined || !taskStateAtLeast(task.status.state, "assigned")) continue;
     if (isTaskDead(task.status.state) || !isCounted(task)) continue;
-    const isReplaced = replaced.has(task.id) && isWanted(task) && !isDisconnected(view, task);
+    const isReplaced = replaced.has(task.id) && shouldRun(task) && !isDisconnected(view, task);
     if (isReplaced) info.replaced.set(task.id, task.serviceId);
     occupy(view, info, isReplaced ? { ...task, desiredState: "shutdown" } : task);
   }
   return infos;
 }
 
-function isWanted({ desiredState }: Task): boolean {
+function shouldRun({ desiredState }: Task): boolean {
   return desiredState !== "shutdown" && desiredState !== "remove";
 }
 
-function isHeld({ desiredState, status }: Task): boolean {
+function isWaitingToStart({ desiredState, status }: Task): boolean {
   return desiredState === "ready" && !isTaskDead(status.state);
 }
 
@@ -141,7 +143,7 @@ export function occupy(view: ClusterView, info: NodeInfo, task: Task): void {
     if (names) info.freeNames.set(Kind, names);
   }
   for (const port of hostPortsOf(task)) info.hostPorts.add(port);
-  if (!isWanted(task) || isDisconnected(view, task)) return;
+  if (!shouldRun(task) || isDisconnected(view, task)) return;
   info.count += 1;
   info.countByService.set(task.serviceId, (info.countByService.get(task.serviceId) ?? 0) + 1);
 }
@@ -214,8 +216,8 @@ export function namesOf(node: NodeObject): Map<string, string[]> {
   for (const resource of readGenericResources(resources)) {
     if (!("NamedResourceSpec" in resource)) continue;
     const { Kind, Value } = resource.NamedResourceSpec;
-    const found = names.get(Kind) ?? [];
-    if (!found.includes(Value)) names.set(Kind, [...found, Value]);
+    const existing = names.get(Kind) ?? [];
+    if (!existing.includes(Value)) names.set(Kind, [...existing, Value]);
   }
   return names;
 }

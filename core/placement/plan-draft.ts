@@ -14,7 +14,7 @@ const NEW_TASKS_MAX = 8_000;
  * The number of tasks that each service may create per orchestrator run, even if other services have used up
  * NEW_TASKS_MAX.
  */
-const NEW_TASKS_OF_SERVICE_MIN = 100;
+const NEW_TASKS_PER_SERVICE_MIN = 100;
 
 /**
  * A planner's input, together with the store actions that it has collected so far. The planners are the orchestrators,
@@ -28,7 +28,7 @@ export type PlanDraft = PlanInput & {
   stoppedIds: Set<TaskId>;
   /** The update action collected so far for each service. Further changes to the service are merged into it. */
   serviceUpdates: Map<ServiceId, UpdateAction>;
-  /** How many more tasks may be created for empty slots in this run. */
+  /** How many more missing replicas may be created in this orchestrator run (see `takeNewTaskBudget`). */
   newTaskBudget: number;
 };
 
@@ -55,8 +55,8 @@ export function closeDraft(draft: PlanDraft): Plan {
  * One service gets up to half of the remaining budget.
  */
 export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
-  const most = Math.max(Math.floor(draft.newTaskBudget / 2), NEW_TASKS_OF_SERVICE_MIN);
-  const taken = Math.min(missing, most);
+  const limit = Math.max(Math.floor(draft.newTaskBudget / 2), NEW_TASKS_PER_SERVICE_MIN);
+  const taken = Math.min(missing, limit);
   draft.newTaskBudget -= taken;
   return taken;
 }
@@ -71,8 +71,8 @@ export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
 }
 
 /**
- * Returns the end time of a wait, normally `sinceMs + waitMs`. If the start time `sinceMs` is more than `waitMs` in the
- * future, the clock was set back. In that case, returns the current time.
+ * Returns the time at which a wait ends, normally `sinceMs + waitMs`. If `sinceMs` is more than `waitMs` in the future,
+ * the clock must have been set back, so the wait ends now.
  */
 export function endOfWait(
   { nowMs }: Pick<PlanDraft, "nowMs">,
@@ -85,20 +85,20 @@ export function endOfWait(
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;
 
 /**
- * Adds a task update to the draft. Normally the store drops the update if the task has changed in the meantime.
+ * Adds a task update to the draft. The store drops the update if the task has changed in the meantime.
  *
- * An update that only stops the task is always applied. The reason is that the same draft may create a replacement, and
- * the two tasks must not run together.
+ * There is one exception: an update that only stops the task is always applied. The same draft may create a
+ * replacement, and the two tasks must not run together.
  */
 export function updateTask(draft: PlanDraft, task: Task, set: TaskSet, unset?: string[]): void {
-  const isEnd = set.desiredState === "shutdown" || set.desiredState === "remove";
-  if (isEnd) draft.stoppedIds.add(task.id);
-  const isEndOnly = isEnd && Object.keys(set).length === 1;
+  const isStop = set.desiredState === "shutdown" || set.desiredState === "remove";
+  if (isStop) draft.stoppedIds.add(task.id);
+  const isStopOnly = isStop && Object.keys(set).length === 1;
   draft.actions.push({
     type: "update",
     table: "task",
     id: task.id,
-    ...(isEndOnly ? {} : { ifVersion: task.version }),
+    ...(isStopOnly ? {} : { ifVersion: task.version }),
     set,
     ...(unset && unset.length > 0 ? { unset } : {}),
   });

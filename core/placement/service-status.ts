@@ -14,11 +14,11 @@ export type ServiceStatus = { RunningTasks: number; DesiredTasks: number; Comple
 export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
   const tasks = view.tasksByService(service.id);
   if (isJob(service.spec)) return jobStatus(service, view, tasks);
-  const wanted = tasks.filter(
+  const active = tasks.filter(
     (task) => task.desiredState === "running" && !isDisconnected(view, task),
   );
   // Unlike Docker Swarm, do not count tasks on unreachable nodes, whose status can stay "running" indefinitely.
-  const running = wanted.filter(
+  const running = active.filter(
     ({ status, nodeId = "" }) =>
       status.state === "running" && !status.hasExited && mayServe(view.node(nodeId)),
   );
@@ -27,7 +27,7 @@ export function serviceStatus(service: Service, view: TaskView): ServiceStatus {
     RunningTasks: running.length,
     DesiredTasks: replicated
       ? (replicated.Replicas ?? 1)
-      : wanted.length + countExhaustedNodes(service, view, tasks),
+      : active.length + countExhaustedNodes(service, view, tasks),
     CompletedTasks: tasks.filter((task) => task.status.state === "complete").length,
   };
 }
@@ -41,26 +41,28 @@ function countExhaustedNodes(service: Service, view: TaskView, tasks: readonly T
     const node = view.node(slot.nodeId ?? "");
     const last = lastTaskIn(view, slot);
     const hasFailed = last?.status.state === "failed" || last?.status.state === "rejected";
-    const isOver =
+    const hasGivenUp =
       hasFailed && !slot.tasks.some((task) => shouldRun(task) && !isDisconnected(view, task));
-    return isOver && node !== undefined && nodeFit(service, node) === "open";
+    return hasGivenUp && node !== undefined && nodeFit(service, node) === "open";
   }).length;
 }
 
 /**
  * Returns the task counts for a job's latest run. Completions are counted per slot, so a task and its replacement count
- * once. For a global job, DesiredTasks leaves out completed slots, because the Docker CLI adds them itself. It does
- * include slots that have failed permanently.
+ * once.
+ *
+ * For a global job, DesiredTasks includes tasks that have failed permanently. It excludes completed tasks, because the
+ * Docker CLI adds them itself.
  */
 function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): ServiceStatus {
   const run = lastRun(service, tasks);
   const status = { RunningTasks: 0, DesiredTasks: 0, CompletedTasks: 0 };
   for (const slot of slotsOf(run)) {
-    const wanted = slot.tasks.filter((task) => shouldRun(task) && !isDisconnected(view, task));
+    const active = slot.tasks.filter((task) => shouldRun(task) && !isDisconnected(view, task));
     const last = lastTaskIn(view, slot);
     if (slot.tasks.some((task) => task.status.state === "complete")) status.CompletedTasks += 1;
-    else if (wanted.length > 0 || (last && diedByItself(last))) status.DesiredTasks += 1;
-    if (wanted.some((task) => task.status.state === "running")) status.RunningTasks += 1;
+    else if (active.length > 0 || (last && diedByItself(last))) status.DesiredTasks += 1;
+    if (active.some((task) => task.status.state === "running")) status.RunningTasks += 1;
   }
   // For a replicated job, DesiredTasks is its concurrency limit. Source: SwarmKit controlapi ListServiceStatuses.
   const completions = completionsOf(service.spec);
@@ -87,20 +89,19 @@ export function permanentlyFailedTask(job: Service, view: TaskView): Task | unde
 }
 
 /**
- * Returns the last task of each slot that the job has given up on: the slot is unfinished and will get no further task.
- * Only the job's latest run counts. Each returned task has failed, was stopped, or is on a down node and may still
- * complete.
+ * Finds the slots of the job's latest run that have not completed and will not be retried. Returns the last task of
+ * each. Such a task has failed, was stopped, or is on a down node (where it may still complete).
  */
 export function lastAttempts(job: Service, view: TaskView): Task[] {
   const policy = job.spec.TaskTemplate.RestartPolicy;
   return slotsOf(lastRun(job, view.tasksByService(job.id))).flatMap((slot) => {
     const { tasks } = slot;
-    const isOpen = tasks.some(
+    const isActiveOrComplete = tasks.some(
       (task) =>
         (shouldRun(task) && !isDisconnected(view, task)) || task.status.state === "complete",
     );
     const last = lastTaskIn(view, slot);
-    return !isOpen && last && !mayRestart(policy, last, tasks) ? [last] : [];
+    return !isActiveOrComplete && last && !mayRestart(policy, last, tasks) ? [last] : [];
   });
 }
 

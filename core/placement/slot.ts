@@ -49,9 +49,12 @@ export type Slot = {
   nodeId?: NodeId;
   /** The slot's tasks, oldest first, except those with the desired state `remove`. */
   tasks: Task[];
-  /** Tasks with desired state `remove`: not part of the slot's history, but they may still run. */
+  /**
+   * The slot's tasks with the desired state `remove`. They are not part of the slot's history, but may still be
+   * running.
+   */
   leaving: Task[];
-  /** Present for stateful services. `homeId` is the node to which the slot is pinned, if any (stateful.ts). */
+  /** Present for stateful services. It holds the ID of the node to which the slot is pinned, if any (stateful.ts). */
   stateful?: { homeId?: NodeId };
 };
 
@@ -64,7 +67,7 @@ function orderMsOf({ orderMs, createdAtMs }: Task): UnixMs {
   return orderMs ?? createdAtMs;
 }
 
-/** The key of a task's slot: its number, or its node for global services. */
+/** Returns the key of a task's slot: the slot number, or the node ID for a global service. */
 export function slotKeyOf(task: Pick<Task, "slot" | "nodeId">): string {
   return task.slot > 0 ? String(task.slot) : (task.nodeId ?? "");
 }
@@ -94,12 +97,12 @@ export function shouldRun(task: Task): boolean {
 }
 
 /**
- * Returns how long a new task waits for the `leaving` tasks to stop before it starts anyway. The wait includes their
- * stop grace period, so that two containers do not write to one volume. SwarmKit's equivalent, OldTaskTimeout, is a
- * fixed minute.
+ * Returns how long a new task waits for the old tasks to stop before it starts anyway. The wait includes their stop
+ * grace period, so that two containers do not write to one volume. SwarmKit's equivalent, OldTaskTimeout, is a fixed
+ * minute.
  */
-export function stopWaitMs(leaving: readonly Task[]): number {
-  const graces = leaving.map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
+export function stopWaitMs(oldTasks: readonly Task[]): number {
+  const graces = oldTasks.map(({ spec }) => spec.ContainerSpec.StopGracePeriod ?? 0);
   return Math.max(STOP_GRACE_DEFAULT_MS, ...graces.map((ns) => ns / NS_PER_MS)) + STOP_MARGIN_MS;
 }
 
@@ -120,37 +123,40 @@ export function activeTasksIn(draft: PlanDraft, slot: Slot): Task[] {
 }
 
 /**
- * Returns the slot's newest task. The restart policy is applied to this task when the slot has nothing to run.
+ * Returns the slot's newest task. If the slot has no running task, this task's outcome decides whether the restart
+ * policy allows another.
  *
- * A replacement for a task on a down node counts as newer if it was created after the node went down, regardless of
- * timestamps. Without this rule, a permanently failed replacement would be recreated forever.
+ * Timestamps are not used to compare a task on a down node with its replacement. The replacement is newer if it was
+ * written after the node went down. Otherwise a replacement that failed permanently would be recreated forever.
  */
 export function lastTaskIn(view: TaskView, slot: Pick<Slot, "tasks">): Task | undefined {
-  const away = slot.tasks.findLast((task) => isDisconnected(view, task));
-  const other = slot.tasks.findLast((task) => !isDisconnected(view, task));
-  if (!away || !other) return away ?? other;
-  return other.version > (view.node(away.nodeId ?? "")?.version ?? 0) ? other : away;
+  const disconnected = slot.tasks.findLast((task) => isDisconnected(view, task));
+  const connected = slot.tasks.findLast((task) => !isDisconnected(view, task));
+  if (!disconnected || !connected) return disconnected ?? connected;
+  return connected.version > (view.node(disconnected.nodeId ?? "")?.version ?? 0)
+    ? connected
+    : disconnected;
 }
 
 /**
- * Reports whether this task's container may still be running, which can block its replacement. A task on a down node
- * counts as stopped, so that the replacement need not wait for the whole outage. The exception is a stateful task on
- * its pinned node (`homeId`).
+ * Reports whether the task's container may still be running, in which case its replacement may have to wait. A task on
+ * a down node counts as stopped, so that the replacement need not wait for the whole outage. The exception is a
+ * stateful task on the node to which it is pinned (`pinnedNodeId`).
  */
-export function mayStillRun(view: ClusterView, task: Task, homeId?: NodeId): boolean {
+export function mayStillRun(view: ClusterView, task: Task, pinnedNodeId?: NodeId): boolean {
   if (isTaskDead(task.status.state) || !taskStateAtLeast(task.status.state, "assigned")) {
     return false;
   }
   const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
-  return node !== undefined && (node.status.state !== "down" || node.id === homeId);
+  return node !== undefined && (node.status.state !== "down" || node.id === pinnedNodeId);
 }
 
 /**
  * Adds a new task with the service's current spec to the pending changes in `draft`.
  *
- * The new task waits with the desired state `ready` while any other task of the slot may still be running. This
- * includes `options.replaces`. It does not wait for the tasks in `options.beside`, which may run at the same time
- * (start-first).
+ * The new task waits with the desired state `ready` while any other task of the slot may still be running, including
+ * `options.replaces`. The exception is the tasks in `options.beside`: the new task may run alongside them, as in a
+ * start-first update.
  */
 export function createTask(
   draft: PlanDraft,
@@ -173,7 +179,7 @@ export function createTask(
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portsSeenIn(slot.tasks.at(-1) ?? view.tasksByService(service.id).at(-1));
   const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
-  const isLogOfCluster = logDriver !== undefined && !service.spec.TaskTemplate.LogDriver;
+  const usesClusterLogDriver = logDriver !== undefined && !service.spec.TaskTemplate.LogDriver;
   const job = service.jobStatus ? { jobIteration: service.jobStatus.iteration } : {};
   draft.actions.push({
     type: "create",
@@ -188,7 +194,7 @@ export function createTask(
       spec: service.spec.TaskTemplate,
       specVersion: service.specVersion,
       ...job,
-      ...(isLogOfCluster ? { logDriver } : {}),
+      ...(usesClusterLogDriver ? { logDriver } : {}),
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       desiredState: isDelayed || isBlocked ? "ready" : runningState(job),
@@ -217,8 +223,8 @@ function failuresIn(slot: Slot, service: Service, nowMs: UnixMs) {
  * task's results with those of earlier tasks, because the last task may have run too briefly to open its ports.
  */
 function portsSeenIn(last: Task | undefined): PortSeen[] {
-  const known = [...(last?.portsSeenBefore ?? []), ...(last?.status.portsSeen ?? [])];
-  return [...new Map(known.map((seen) => [seen.port, seen])).values()].slice(-PORTS_SEEN_MAX);
+  const results = [...(last?.portsSeenBefore ?? []), ...(last?.status.portsSeen ?? [])];
+  return [...new Map(results.map((seen) => [seen.port, seen])).values()].slice(-PORTS_SEEN_MAX);
 }
 
 /**
@@ -227,8 +233,8 @@ function portsSeenIn(last: Task | undefined): PortSeen[] {
  */
 export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
   const { view, nowMs } = draft;
-  const wanted = activeTasksIn(draft, slot);
-  for (const task of wanted) {
+  const active = activeTasksIn(draft, slot);
+  for (const task of active) {
     if (task.desiredState !== "ready") continue;
     // Cap the start time, in case the clock has been set back since it was chosen.
     const latestMs =
@@ -240,24 +246,25 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
       continue;
     }
     // Keep waiting while the old task (`task.replaces`) has not been told to stop.
-    if (wanted.some(({ id }) => id === task.replaces)) continue;
-    const leaving = [...slot.tasks, ...slot.leaving].filter(
-      (other) => !wanted.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
+    if (active.some(({ id }) => id === task.replaces)) continue;
+    const oldTasks = [...slot.tasks, ...slot.leaving].filter(
+      (other) => !active.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
     );
-    const isBlocked = leaving.length > 0;
+    const isBlocked = oldTasks.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
     if (isBlocked && slot.stateful) continue;
     // Keep waiting if the service must never run twice (`shoal.when-silent=stop:…`) and an old task cannot be stopped
     // because its Docker Engine is down.
     const isUnstoppable = ({ nodeId = "" }: Task) =>
       engineOutageOf(view.node(nodeId)) !== undefined;
-    if (leaving.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
+    if (oldTasks.some(isUnstoppable) && stopsAfterMs(task.serviceLabels) !== undefined) continue;
     // Measure the timeout from when the old task was told to stop. The new task's creation time may be much earlier,
     // because it was created in advance to pull its image.
-    const before = leaving.find(({ id }) => id === task.replaces);
-    const toldAtMs = before && draft.stoppedIds.has(before.id) ? nowMs : before?.updatedAtMs;
-    const sinceMs = Math.max(task.createdAtMs, toldAtMs ?? 0);
-    const blockedUntilMs = endOfWait(draft, sinceMs, stopWaitMs(leaving));
+    const replaced = oldTasks.find(({ id }) => id === task.replaces);
+    const stopRequestedAtMs =
+      replaced && draft.stoppedIds.has(replaced.id) ? nowMs : replaced?.updatedAtMs;
+    const sinceMs = Math.max(task.createdAtMs, stopRequestedAtMs ?? 0);
+    const blockedUntilMs = endOfWait(draft, sinceMs, stopWaitMs(oldTasks));
     if (isBlocked && nowMs < blockedUntilMs) {
       wakeAt(draft, blockedUntilMs);
       continue;

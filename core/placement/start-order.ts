@@ -6,8 +6,9 @@
  * - An update waits until all job dependencies have completed and no other dependency is being updated.
  * - Restarts and rollbacks never wait.
  *
- * The scheduler delays a first start, so the tasks already exist and show what they are waiting for. The updater delays
- * an update, so the old tasks keep running. The wait ends once any task with the current spec has been scheduled.
+ * On a first start, the tasks are created but not scheduled, so their status shows what they are waiting for. On an
+ * update, the old tasks keep running until the wait ends. Once any task with the current spec has been scheduled, the
+ * service no longer waits.
  */
 import type { NodeObject } from "../objects/node.ts";
 import { isUpdateActive, isJob, replicasOf, type Service } from "../objects/service.ts";
@@ -20,10 +21,13 @@ import { permanentlyFailedTask, hasCompleted, serviceStatus } from "./service-st
 import { shouldRun } from "./slot.ts";
 import { isTaskDirty } from "./task-dirty.ts";
 
-/** The reason why a service is waiting, for display. */
+/** The reason why a service is waiting for its dependencies, for display. */
 export type Wait = {
   message: string;
-  /** True for a service's first start or a job's run, where there are no old tasks to keep running. */
+  /**
+   * True if this is the service's first start or a run of a job. False if it is an update, during which the old tasks
+   * keep running.
+   */
   isFirst: boolean;
   /** True if only a user can end the wait, because a job that the service depends on has failed permanently. */
   isHopeless: boolean;
@@ -34,14 +38,14 @@ export function waitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
   if (dependencies.length === 0) return undefined;
   const placed = view.tasksByService(service.id).filter(isPlaced);
-  if (placed.some((task) => isOfPresentSpec(view, service, task))) return undefined;
+  if (placed.some((task) => hasCurrentSpec(view, service, task))) return undefined;
   const isFirst = isJob(service.spec) || placed.length === 0;
   for (const dependency of dependencies) {
-    const other = view.serviceByName(dependency.serviceName);
-    const why = other
-      ? unmetCondition(view, dependency, other, isFirst)
-      : missing(dependency, isFirst);
-    if (why) return { isFirst, isHopeless: false, ...why };
+    const required = view.serviceByName(dependency.serviceName);
+    const unmet = required
+      ? unmetCondition(view, dependency, required, isFirst)
+      : missingDependency(dependency, isFirst);
+    if (unmet) return { isFirst, isHopeless: false, ...unmet };
   }
   return undefined;
 }
@@ -51,14 +55,17 @@ export function isPlaced(task: Task): boolean {
   return task.nodeId !== undefined && taskStateAtLeast(task.status.state, "assigned");
 }
 
-function isOfPresentSpec(view: ClusterView, service: Service, task: Task): boolean {
+function hasCurrentSpec(view: ClusterView, service: Service, task: Task): boolean {
   if (isJob(service.spec)) return task.jobIteration === service.jobStatus?.iteration;
   return !isTaskDirty(view, service, task);
 }
 
 type UnmetCondition = Pick<Wait, "message"> & { isHopeless?: boolean };
 
-function missing({ serviceName }: Dependency, isFirst: boolean): UnmetCondition | undefined {
+function missingDependency(
+  { serviceName }: Dependency,
+  isFirst: boolean,
+): UnmetCondition | undefined {
   // A service that is already running does not wait for a missing dependency.
   if (!isFirst) return undefined;
   return { message: `waits for ${serviceName}, which does not exist: create it` };
@@ -67,28 +74,28 @@ function missing({ serviceName }: Dependency, isFirst: boolean): UnmetCondition 
 function unmetCondition(
   view: ClusterView,
   dependency: Dependency,
-  other: Service,
+  required: Service,
   isFirst: boolean,
 ): UnmetCondition | undefined {
   const { serviceName: name, condition } = dependency;
-  const misfit = whyUnsatisfiable(dependency, other.spec);
-  if (misfit !== undefined)
-    return isFirst ? { message: `dependency can never be met: ${misfit}` } : undefined;
-  if (condition === "completed") return unmetJobCondition(view, other);
-  if (isBeingUpdated(view, other)) return { message: `waits for the update of ${name}` };
+  const problem = whyUnsatisfiable(dependency, required.spec);
+  if (problem !== undefined)
+    return isFirst ? { message: `dependency can never be met: ${problem}` } : undefined;
+  if (condition === "completed") return unmetJobCondition(view, required);
+  if (isBeingUpdated(view, required)) return { message: `waits for the update of ${name}` };
   if (!isFirst) return undefined;
-  if (replicasOf(other.spec) === 0) {
+  if (replicasOf(required.spec) === 0) {
     // As in Compose, a service with no replicas counts as started, but not as healthy.
     if (condition === "started") return undefined;
     return { message: `waits for ${name}, which is scaled to 0: scale it up` };
   }
   if (condition === "started") {
     const isStarted = view
-      .tasksByService(other.id)
+      .tasksByService(required.id)
       .some((task) => hasStarted(task) && !isDisconnected(view, task));
     return isStarted ? undefined : { message: `waits for ${name} to be started` };
   }
-  const { RunningTasks, DesiredTasks } = serviceStatus(other, view);
+  const { RunningTasks, DesiredTasks } = serviceStatus(required, view);
   // Require at least one running task, because a new global service has 0 desired tasks until the orchestrator has
   // processed it.
   if (RunningTasks >= Math.max(1, DesiredTasks)) return undefined;
@@ -102,14 +109,17 @@ function unmetJobCondition(view: ClusterView, job: Service): UnmetCondition | un
   const { Name: name } = job.spec;
   const failed = permanentlyFailedTask(job, view);
   if (!failed) {
-    const isNowhere = job.spec.Mode.GlobalJob && !view.nodes().some((node) => isOpen(job, node));
-    const why = isNowhere ? `, but no node is eligible to run that job: see shoal why ${name}` : "";
-    return { message: `waits for ${name} to complete${why}` };
+    const hasNoEligibleNode =
+      job.spec.Mode.GlobalJob && !view.nodes().some((node) => isEligibleNode(job, node));
+    const detail = hasNoEligibleNode
+      ? `, but no node is eligible to run that job: see shoal why ${name}`
+      : "";
+    return { message: `waits for ${name} to complete${detail}` };
   }
   const { err, message } = failed.status;
-  const why = `${taskName(failed)} has failed: ${err || message || failed.status.state}`;
+  const detail = `${taskName(failed)} has failed: ${err || message || failed.status.state}`;
   return {
-    message: `waits for ${name} to complete, and ${why}: fix the job, and run it again (docker service update --force ${name})`,
+    message: `waits for ${name} to complete, and ${detail}: fix the job, and run it again (docker service update --force ${name})`,
     isHopeless: true,
   };
 }
@@ -131,10 +141,13 @@ function isBeingUpdated(view: ClusterView, service: Service): boolean {
       return false;
     // Ignore a global service's outdated task on a paused or unavailable node, because the update does not replace it.
     const node = view.node(task.nodeId ?? "");
-    return service.spec.Mode.Global === undefined || (node !== undefined && isOpen(service, node));
+    return (
+      service.spec.Mode.Global === undefined ||
+      (node !== undefined && isEligibleNode(service, node))
+    );
   });
 }
 
-function isOpen(service: Service, node: NodeObject): boolean {
+function isEligibleNode(service: Service, node: NodeObject): boolean {
   return nodeFit(service, node) === "open";
 }

@@ -1,13 +1,14 @@
 /**
- * Tracks the pinned node ("home") and the addresses of each slot of a stateful service (objects/stateful.ts).
+ * Tracks the node and IP addresses to which each slot (replica) of a stateful service is pinned. See
+ * objects/stateful.ts for the labels.
  *
- * 1. A slot is pinned to the node of its first task. That changes only if the node is removed, is down for
- *    `replace-after`, or a user moves the slot.
- * 2. `Service.slots` is written after the tasks have been placed. Until then, the same values are derived from the
+ * 1. A slot is pinned to the node of its first task. That changes only if the node is removed, the node is down for
+ *    longer than `shoal.stateful.replace-after`, or a user moves the slot.
+ * 2. `Service.slots` is written after the tasks have been scheduled. Until then, the same values are derived from the
  *    tasks (`pinnedNodeOf`, `addressesOf`), so a lost or late write is harmless.
- * 3. A recorded node takes precedence over the tasks: a task on another node is moved back.
- * 4. Addresses are recorded from the slot's serving task, or else its newest one. Addresses on a network that the
- *    service has left are kept until no task uses it and no rollback can restore it.
+ * 3. If a task runs on a node other than the one stored in `Service.slots`, it is moved back to the stored node.
+ * 4. The stored addresses are those of the slot's running task, or else of its newest task. If the service leaves a
+ *    network, its addresses there are kept until no task uses that network and no rollback can restore it.
  *
  * See scheduler/schedule.ts for placement, allocator/slot-addresses.ts for address allocation, and the orchestrator for
  * the order in which slots are created, updated and removed.
@@ -32,8 +33,8 @@ export function pinnedNodeOf(
   nowMs: UnixMs,
 ): NodeId | undefined {
   if (!isStateful(service.spec)) return undefined;
-  const memory = service.slots?.[slotNumber];
-  const nodeId = memory ? memory.nodeId : lastNodeOf(view, tasksOf(view, service, slotNumber));
+  const record = service.slots?.[slotNumber];
+  const nodeId = record ? record.nodeId : lastNodeOf(view, tasksOf(view, service, slotNumber));
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
@@ -44,8 +45,8 @@ export function addressesOf(
   service: Service,
   slotNumber: number,
 ): Record<NetworkId, string> {
-  const memory = service.slots?.[slotNumber];
-  return memory?.addresses ?? addressesIn(view, tasksOf(view, service, slotNumber));
+  const record = service.slots?.[slotNumber];
+  return record?.addresses ?? addressesIn(view, tasksOf(view, service, slotNumber));
 }
 
 /**
@@ -57,16 +58,16 @@ export function desiredSlots(service: Service, tasks: readonly Task[]): Set<numb
   const occupied = new Set(
     tasks.filter((task) => task.desiredState !== "remove").map(({ slot }) => slot),
   );
-  const wanted = new Set([...occupied].sort((a, b) => a - b).slice(0, replicas));
-  for (let number = 1; wanted.size < replicas; number += 1) wanted.add(number);
-  return wanted;
+  const slotNumbers = new Set([...occupied].sort((a, b) => a - b).slice(0, replicas));
+  for (let number = 1; slotNumbers.size < replicas; number += 1) slotNumbers.add(number);
+  return slotNumbers;
 }
 
 /**
- * Returns the time at which the service's stateful replicas may move off this unavailable node, to which they are
- * pinned. Returns `Infinity` if they never move automatically.
+ * Returns the time at which the service's replicas stop being pinned to this unavailable node, and may move to other
+ * nodes. Returns `Infinity` if they never move automatically.
  */
-function leaveAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
+function unpinAtMs(view: ClusterView, service: Service, node: NodeObject): UnixMs {
   // The time at which the node was marked down is not stored. `updatedAtMs` is a safe substitute, because it is never
   // earlier.
   let sinceMs = node.updatedAtMs;
@@ -92,7 +93,7 @@ function isUnpinnedFrom(
 ): boolean {
   const node = view.node(nodeId);
   if (node === undefined) return true;
-  return isOutOfService(view, service, node) && nowMs >= leaveAtMs(view, service, node);
+  return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
 }
 
 /** Returns true if the node is down, or if its engine is down and no container of the service can be running there. */
@@ -113,15 +114,16 @@ export function planPinnedNodes(draft: PlanDraft, service: Service, slots: reado
   const changed: Record<number, SlotRecord> = {};
   for (const slot of slots) {
     const tasks = [...slot.leaving, ...slot.tasks].sort(compareTasks);
-    const memory = service.slots?.[slot.number];
-    const next = slotRecordOf(draft, service, memory, tasks);
-    if (next && !isSameSpec(next, memory)) changed[slot.number] = next;
-    const homeId = (next ?? memory)?.nodeId;
-    const isHome = homeId !== undefined && !isUnpinnedFrom(view, service, homeId, nowMs);
-    slot.stateful = isHome ? { homeId } : {};
-    const home = isHome ? view.node(homeId) : undefined;
-    if (!home || !isOutOfService(view, service, home)) continue;
-    const untilMs = leaveAtMs(view, service, home);
+    const record = service.slots?.[slot.number];
+    const next = slotRecordOf(draft, service, record, tasks);
+    if (next && !isSameSpec(next, record)) changed[slot.number] = next;
+    const pinnedNodeId = (next ?? record)?.nodeId;
+    const isPinned =
+      pinnedNodeId !== undefined && !isUnpinnedFrom(view, service, pinnedNodeId, nowMs);
+    slot.stateful = isPinned ? { homeId: pinnedNodeId } : {};
+    const pinnedNode = isPinned ? view.node(pinnedNodeId) : undefined;
+    if (!pinnedNode || !isOutOfService(view, service, pinnedNode)) continue;
+    const untilMs = unpinAtMs(view, service, pinnedNode);
     if (Number.isFinite(untilMs)) wakeAt(draft, untilMs);
   }
   if (Object.keys(changed).length === 0) return;
@@ -138,41 +140,44 @@ export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   const { spec, previousSpec, slots } = planned;
   if (!slots) return;
   if (!isStateful(spec)) {
-    const mayReturn = previousSpec && isStateful(previousSpec) && isUpdateUnfinished(planned);
-    if (!mayReturn) updateService(draft, service, {}, ["slots"]);
+    const mayRollBack = previousSpec && isStateful(previousSpec) && isUpdateUnfinished(planned);
+    if (!mayRollBack) updateService(draft, service, {}, ["slots"]);
     return;
   }
-  const left = withoutLeftNetworks(draft.view, planned);
-  if (Object.keys(left).length > 0) updateService(draft, service, { slots: { ...slots, ...left } });
+  const pruned = withoutUnusedNetworks(draft.view, planned);
+  if (Object.keys(pruned).length > 0)
+    updateService(draft, service, { slots: { ...slots, ...pruned } });
 }
 
 /**
- * Returns the slot's current pinned node and addresses, given its stored record (`memory`) and its tasks. Returns
+ * Computes the node and addresses to which a stateful slot is pinned, from its stored record and its tasks. Returns
  * undefined if the slot has not been pinned yet.
  */
 function slotRecordOf(
   { view, nowMs }: PlanDraft,
   service: Service,
-  memory: SlotRecord | undefined,
+  record: SlotRecord | undefined,
   tasks: readonly Task[],
 ): SlotRecord | undefined {
-  const isGone = (nodeId: NodeId) => isUnpinnedFrom(view, service, nodeId, nowMs);
-  const wanted = tasks.filter(shouldRun);
-  let nodeId = memory?.nodeId;
-  if (memory === undefined) {
+  const isUnpinned = (nodeId: NodeId) => isUnpinnedFrom(view, service, nodeId, nowMs);
+  const activeTasks = tasks.filter(shouldRun);
+  let nodeId = record?.nodeId;
+  if (record === undefined) {
     nodeId = lastNodeOf(view, tasks);
-    if (nodeId === undefined || isGone(nodeId)) return undefined;
+    if (nodeId === undefined || isUnpinned(nodeId)) return undefined;
   } else if (nodeId === undefined) {
     // The user unpinned the slot. Do not pin it again to a node that is down or drained.
-    nodeId = wanted.findLast((task) => isOpen(view, task.nodeId))?.nodeId;
-  } else if (isGone(nodeId)) {
-    nodeId = wanted.findLast(({ nodeId: id }) => id !== undefined && !isGone(id))?.nodeId ?? nodeId;
+    nodeId = activeTasks.findLast((task) => isUsableNode(view, task.nodeId))?.nodeId;
+  } else if (isUnpinned(nodeId)) {
+    nodeId =
+      activeTasks.findLast(({ nodeId: id }) => id !== undefined && !isUnpinned(id))?.nodeId ??
+      nodeId;
   }
-  // If the slot already has a stored record, use only the addresses of tasks on the node that the slot is pinned to.
-  // Tasks on other nodes are being stopped, or were created before the service became stateful.
-  const own = memory ? wanted.filter((task) => task.nodeId === nodeId) : tasks;
-  const found = addressesIn(view, own);
-  return makeSlotRecord(nodeId, { ...memory?.addresses, ...found });
+  // If the slot has a stored record, take addresses only from tasks on its pinned node. Tasks on other nodes are being
+  // stopped, or were created before the service became stateful.
+  const sourceTasks = record ? activeTasks.filter((task) => task.nodeId === nodeId) : tasks;
+  const addresses = addressesIn(view, sourceTasks);
+  return makeSlotRecord(nodeId, { ...record?.addresses, ...addresses });
 }
 
 function makeSlotRecord(
@@ -189,35 +194,35 @@ function makeSlotRecord(
  * Removes each slot's addresses on networks that the service no longer uses. Returns new records for only the slots
  * that changed.
  */
-function withoutLeftNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
-  const shorter: Record<number, SlotRecord> = {};
-  const own = networksOf(view, service);
+function withoutUnusedNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
+  const pruned: Record<number, SlotRecord> = {};
+  const usedNetworkIds = networksOf(view, service);
   for (const [number, { nodeId, addresses = {} }] of Object.entries(service.slots ?? {})) {
-    const rest = Object.entries(addresses).filter(([networkId]) => own.has(networkId));
+    const rest = Object.entries(addresses).filter(([networkId]) => usedNetworkIds.has(networkId));
     if (rest.length === Object.keys(addresses).length) continue;
-    shorter[Number(number)] = makeSlotRecord(nodeId, Object.fromEntries(rest));
+    pruned[Number(number)] = makeSlotRecord(nodeId, Object.fromEntries(rest));
   }
-  return shorter;
+  return pruned;
 }
 
 /** Returns the networks that the service or its tasks use, plus any networks that a rollback would restore. */
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
-  const found = new Set<NetworkId>();
+  const networkIds = new Set<NetworkId>();
   const specs = [service.spec];
   if (service.previousSpec && isUpdateUnfinished(service)) specs.push(service.previousSpec);
   for (const { TaskTemplate, EndpointSpec } of specs) {
     for (const { Target } of TaskTemplate.Networks ?? []) {
       const network = view.network(Target) ?? view.networkByName(Target);
-      if (network) found.add(network.id);
+      if (network) networkIds.add(network.id);
     }
     if (!EndpointSpec?.Ports?.some(({ PublishMode }) => PublishMode !== "host")) continue;
-    for (const network of view.networks()) if (network.spec.Ingress) found.add(network.id);
+    for (const network of view.networks()) if (network.spec.Ingress) networkIds.add(network.id);
   }
   for (const task of view.tasksByService(service.id)) {
     if (!holdsAddresses(task)) continue;
-    for (const { networkId } of task.networks ?? []) found.add(networkId);
+    for (const { networkId } of task.networks ?? []) networkIds.add(networkId);
   }
-  return found;
+  return networkIds;
 }
 
 /** Reports whether an update is unfinished, and so may still be rolled back automatically or by a user. */
@@ -226,20 +231,21 @@ function isUpdateUnfinished({ updateStatus }: Service): boolean {
   return state !== undefined && state !== "completed" && state !== "rollback_completed";
 }
 
-function isOpen(view: ClusterView, nodeId: NodeId | undefined): boolean {
+function isUsableNode(view: ClusterView, nodeId: NodeId | undefined): boolean {
   const node = nodeId === undefined ? undefined : view.node(nodeId);
   return node !== undefined && node.status.state !== "down" && node.spec.Availability !== "drain";
 }
 
 /**
- * Returns the node that last ran the slot. `tasks` are the slot's tasks in creation order. They may have run on several
- * nodes before the service became stateful. In that case the running task's node is chosen, because it has the data.
+ * Returns the node that last ran one of the slot's `tasks`, which are in creation order. If the service became stateful
+ * later, the tasks may be on several nodes. The running task's node is then preferred, because it has the data.
  */
 function lastNodeOf(view: ClusterView, tasks: readonly Task[]): NodeId | undefined {
-  return (servingOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined))?.nodeId;
+  return (runningTaskOf(view, tasks) ?? tasks.findLast((task) => task.nodeId !== undefined))
+    ?.nodeId;
 }
 
-function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
+function runningTaskOf(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const serving = tasks.filter((task) => shouldRun(task) && task.status.state === "running");
   // Prefer a task on a reachable node. A slot can have two running tasks: a task on a down node may have been replaced
   // before the service became stateful.
@@ -248,8 +254,8 @@ function servingOf(view: ClusterView, tasks: readonly Task[]): Task | undefined 
 
 function addressesIn(view: ClusterView, tasks: readonly Task[]): Record<NetworkId, string> {
   const newest =
-    servingOf(view, tasks) ??
-    tasks.findLast((task) => task.networks?.some((leg) => leg.address !== undefined));
+    runningTaskOf(view, tasks) ??
+    tasks.findLast((task) => task.networks?.some((attachment) => attachment.address !== undefined));
   const addresses: Record<NetworkId, string> = {};
   for (const { networkId, address } of newest?.networks ?? []) {
     if (address !== undefined) addresses[networkId] = address;

@@ -16,15 +16,15 @@ import type { ClusterView } from "../store/view.ts";
 export function isTaskDirty(view: ClusterView, service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   if (isOutdated(service, task)) return true;
-  const wanted = service.spec.TaskTemplate;
-  if (isSameSpec(task.spec.Placement, wanted.Placement)) return false;
+  const desired = service.spec.TaskTemplate;
+  if (isSameSpec(task.spec.Placement, desired.Placement)) return false;
   // Replace an unscheduled task, which could otherwise wait forever for its old constraints.
   if (task.nodeId === undefined) return true;
   const node = view.node(task.nodeId);
   if (node === undefined) return false;
   return (
-    !matchesConstraints(wanted.Placement?.Constraints ?? [], node) ||
-    !supportsPlatform(wanted.Placement?.Platforms ?? [], node)
+    !matchesConstraints(desired.Placement?.Constraints ?? [], node) ||
+    !supportsPlatform(desired.Placement?.Platforms ?? [], node)
   );
 }
 
@@ -33,8 +33,8 @@ export function isOutdated(service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   const { state } = task.status;
   const isPulled = taskStateAtLeast(state, "ready") && !isTaskDead(state);
-  const wanted = comparable(service.spec.TaskTemplate, isPulled);
-  if (!isSameSpec(comparable(task.spec, isPulled), wanted)) return true;
+  const desired = comparable(service.spec.TaskTemplate, isPulled);
+  if (!isSameSpec(comparable(task.spec, isPulled), desired)) return true;
   return task.ports !== undefined && !hasPorts(task.ports, service.spec.EndpointSpec?.Ports ?? []);
 }
 
@@ -57,10 +57,10 @@ function comparable(spec: TaskSpec, isPulled: boolean): Record<string, unknown> 
   return { ...rest, ContainerSpec: container };
 }
 
-function hasPorts(found: NonNullable<Task["ports"]>, wanted: readonly PortConfig[]): boolean {
-  if (found.length !== wanted.length) return false;
-  const rest = [...found];
-  for (const port of wanted) {
+function hasPorts(actual: NonNullable<Task["ports"]>, desired: readonly PortConfig[]): boolean {
+  if (actual.length !== desired.length) return false;
+  const rest = [...actual];
+  for (const port of desired) {
     const index = rest.findIndex(
       (other) =>
         other.TargetPort === port.TargetPort &&
@@ -74,7 +74,7 @@ function hasPorts(found: NonNullable<Task["ports"]>, wanted: readonly PortConfig
   return true;
 }
 
-/** The fields in which a zero value differs from an absent one. */
+/** The spec fields in which an explicit 0 or false is not the same as leaving the field out. */
 const MEANINGFUL_ZEROS = new Set(["Delay", "Init"]);
 
 /**

@@ -1,14 +1,19 @@
 /**
- * The loop that connects the Raft state machine to storage, the network and the store. The worker and the simulator
- * both run it, so the order of operations has a single implementation.
+ * The loop that connects the Raft algorithm (raft.ts) to the disk, the network and the store. Both the worker thread
+ * and the simulator run it, so they do these steps in the same order.
  *
- * Each turn (loop iteration) steps through the queued inputs and then, for each Ready: (1) sends the messages that need
- * not wait for the disk, (2) persists the batch, (3) sends the remaining messages, (4) passes any snapshot and then the
- * committed entries to the store, (5) responds to requests. The process may crash between any two of these steps.
+ * Each iteration feeds the queued inputs to Raft. Then, for each batch of output (`Ready`), it:
+ * 1. sends the messages that need not wait for the disk,
+ * 2. writes the batch to disk,
+ * 3. sends the remaining messages,
+ * 4. passes any snapshot, and then the committed entries, to the store,
+ * 5. responds to requests.
  *
- * This module owns the input queue, framing, and the scheduling and staging of snapshots. It makes no consensus
- * decisions. Injected dependencies must not throw on external failures, except for storage: a storage error terminates
- * the thread, because the disk's contents are then unknown until a restart reads them.
+ * The process may crash between any two of these steps.
+ *
+ * This module also manages the input queue, message framing and the writing of snapshots. It makes no consensus
+ * decisions. Injected dependencies must not throw on external failures. Storage is the exception: a storage error
+ * terminates the thread, because the disk's contents are unknown until a restart reads them.
  */
 import { assert, unreachable } from "../assert.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
@@ -54,7 +59,7 @@ export const INPUTS_MAX = 20_000;
 /** The maximum number of inputs processed per loop iteration, which bounds how long a heartbeat can be delayed. */
 export const TURN_INPUTS_MAX = 4_096;
 /** The maximum number of Raft output batches (`Ready`) processed per loop iteration. */
-const TURN_READIES_MAX = 16;
+const READIES_PER_ITERATION_MAX = 16;
 
 /** A member's durable storage. All methods are synchronous, and data is on disk when they return. */
 export type LogStorage = {
@@ -84,7 +89,7 @@ export type HostDeps = {
   storage: LogStorage;
   send(to: NodeId, frame: Uint8Array): void;
   state: StatePort;
-  answer(answer: RaftResponse): void;
+  answer(response: RaftResponse): void;
   statusChanged(status: RaftStatus): void;
   removed(): void;
   /** Reports that a peer's message was rejected. It is called at most once per sender in each loop iteration. */
@@ -119,7 +124,10 @@ export type Host = {
   isSnapshotWanted: boolean;
   staged: StagedSnapshot | undefined;
   reportedLeadership: Leadership;
-  /** True if the last loop iteration stopped at its limit (TURN_READIES_MAX), so Raft may have more output pending. */
+  /**
+   * True if the last loop iteration stopped at its limit (READIES_PER_ITERATION_MAX), so Raft may have more output
+   * pending.
+   */
   hasMoreReadies: boolean;
   /** The number of frames or messages that could not be decoded. */
   damagedCount: number;
@@ -134,7 +142,7 @@ export type Host = {
 export function createHost(
   options: HostOptions,
   stored: StoredRaft,
-  ports: HostDeps,
+  deps: HostDeps,
   appliedIndex: RaftIndex,
 ): Host {
   let applied = appliedIndex;
@@ -142,10 +150,10 @@ export function createHost(
     const { snapshot } = stored;
     assert(snapshot, "The compacted log has no snapshot");
     const { index, term } = snapshot;
-    ports.state.restore({ index, term, data: readSnapshot(ports.storage, snapshot) });
+    deps.state.restore({ index, term, data: readSnapshot(deps.storage, snapshot) });
     applied = index;
   }
-  const filled: Required<HostOptions> = {
+  const fullOptions: Required<HostOptions> = {
     snapshotEntries: SNAPSHOT_ENTRIES,
     snapshotLogBytes: SNAPSHOT_LOG_BYTES,
     tailEntries: TAIL_ENTRIES,
@@ -156,11 +164,11 @@ export function createHost(
     snapshotFault: () => undefined,
     ...options,
   };
-  const raft = createRaft(filled, stored, applied);
+  const raft = createRaft(fullOptions, stored, applied);
   return {
     raft,
-    ports,
-    options: filled,
+    ports: deps,
+    options: fullOptions,
     inputs: [],
     isSnapshotWanted: false,
     staged: undefined,
@@ -213,11 +221,11 @@ export function hasWork(host: Host): boolean {
 /** Runs one iteration of the loop. */
 export function runTurn(host: Host): void {
   const { raft } = host;
-  stageNextPiece(host);
+  stageNextChunk(host);
   const inputs = host.inputs.splice(0, TURN_INPUTS_MAX);
   for (const input of inputs) stepInput(host, input);
   host.hasMoreReadies = true;
-  for (let i = 0; i < TURN_READIES_MAX && host.hasMoreReadies; i++) {
+  for (let i = 0; i < READIES_PER_ITERATION_MAX && host.hasMoreReadies; i++) {
     const ready = takeReady(raft);
     if (ready) processReady(host, ready);
     else host.hasMoreReadies = false;
@@ -261,10 +269,10 @@ function stepInput(host: Host, input: HostInput): void {
  * disk before they are acknowledged (invariants I1 and I4 in raft.ts).
  */
 function processReady(host: Host, ready: Ready): void {
-  const { raft, ports } = host;
+  const { raft, ports: deps } = host;
   sendAll(host, ready.messagesBefore);
   if (ready.persist) {
-    ports.storage.persist(ready.persist);
+    deps.storage.persist(ready.persist);
     step(raft, { type: "persisted" });
   }
   sendAll(host, ready.messagesAfter);
@@ -277,20 +285,20 @@ function processReady(host: Host, ready: Ready): void {
   }
   if (ready.restore) {
     const { meta, pieces } = ready.restore;
-    ports.state.restore({ index: meta.index, term: meta.term, data: concat(pieces) });
+    deps.state.restore({ index: meta.index, term: meta.term, data: concat(pieces) });
   }
-  if (ready.committed.length > 0) ports.state.apply(ready.committed);
-  for (const answer of ready.answers) ports.answer(answer);
-  if (ready.isStatusChanged) ports.statusChanged(raftStatus(raft));
-  for (const rejection of ready.rejections) ports.rejected(rejection);
-  if (ready.isRemoved) ports.removed();
+  if (ready.committed.length > 0) deps.state.apply(ready.committed);
+  for (const response of ready.answers) deps.answer(response);
+  if (ready.isStatusChanged) deps.statusChanged(raftStatus(raft));
+  for (const rejection of ready.rejections) deps.rejected(rejection);
+  if (ready.isRemoved) deps.removed();
 }
 
 /** Sends one frame per peer. Snapshot chunks are read from storage only at this point. */
 function sendAll(host: Host, outgoing: readonly OutgoingMessage[]): void {
   const byPeer = new Map<NodeId, Message[]>();
   for (const { to, message } of outgoing) {
-    const filled = message.type === "snapshot-piece" ? fillPiece(host, message) : message;
+    const filled = message.type === "snapshot-piece" ? withChunkData(host, message) : message;
     if (!filled) continue;
     const messages = byPeer.get(to);
     if (messages) messages.push(filled);
@@ -299,7 +307,7 @@ function sendAll(host: Host, outgoing: readonly OutgoingMessage[]): void {
   for (const [to, messages] of byPeer) host.ports.send(to, encodeFrame(messages));
 }
 
-function fillPiece(
+function withChunkData(
   host: Host,
   message: Extract<Message, { type: "snapshot-piece" }>,
 ): Message | undefined {
@@ -312,20 +320,24 @@ function fillPiece(
  * that a new leader's control loops see all of them.
  */
 function reportLeadership(host: Host): void {
-  const { raft, reportedLeadership: told } = host;
+  const { raft, reportedLeadership: previous } = host;
   const isLeader = isLeaderReady(raft);
   const leaderId = raft.role === "leader" && !isLeader ? undefined : raft.leaderId;
-  const now = { isLeader, term: raft.term, leaderId };
-  if (now.isLeader === told.isLeader && now.term === told.term && now.leaderId === told.leaderId) {
+  const current = { isLeader, term: raft.term, leaderId };
+  if (
+    current.isLeader === previous.isLeader &&
+    current.term === previous.term &&
+    current.leaderId === previous.leaderId
+  ) {
     return;
   }
-  if (told.isLeader && isLeader) {
+  if (previous.isLeader && isLeader) {
     // This node was re-elected in a later term. Report a loss of leadership first, so that the old term's control loops
     // stop.
     host.ports.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
   }
-  host.reportedLeadership = now;
-  host.ports.state.leadership(now);
+  host.reportedLeadership = current;
+  host.ports.state.leadership(current);
 }
 
 // ---- snapshots ----------------------------------------------------------------------------------
@@ -336,12 +348,12 @@ function maybeRequestSnapshot(host: Host): void {
   const { log } = raft;
   const growth = isSnapshotInUse(raft) ? GROWTH_WHILE_STREAMING : 1;
   const appliedEntries = log.appliedIndex - (raft.snapshot?.index ?? 0);
-  const isLong = appliedEntries >= options.snapshotEntries * growth;
+  const hasManyEntries = appliedEntries >= options.snapshotEntries * growth;
   // Take a snapshot because of the log's size in bytes only if compaction would remove entries. Compaction always keeps
   // unapplied entries and the last `tailEntries` applied entries.
-  const isBig =
+  const hasManyBytes =
     log.sizeBytes >= options.snapshotLogBytes * growth && appliedEntries > options.tailEntries;
-  if (!isLong && !isBig) return;
+  if (!hasManyEntries && !hasManyBytes) return;
   host.isSnapshotWanted = true;
   host.ports.state.takeSnapshot();
 }
@@ -361,13 +373,13 @@ function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
  * Writes the next chunk of a pending snapshot to disk. Only one chunk is written per loop iteration, so that a large
  * snapshot does not delay heartbeats.
  */
-function stageNextPiece(host: Host): void {
-  const { staged, ports, raft, options } = host;
+function stageNextChunk(host: Host): void {
+  const { staged, ports: deps, raft, options } = host;
   if (!staged) return;
   if (staged.nextPiece < staged.pieceCount && staged.index > (raft.snapshot?.index ?? 0)) {
     const from = staged.nextPiece * options.snapshotPieceBytes;
     const piece = staged.data.subarray(from, from + options.snapshotPieceBytes);
-    ports.storage.stageSnapshotPiece(staged.index, staged.nextPiece, piece);
+    deps.storage.stageSnapshotPiece(staged.index, staged.nextPiece, piece);
     staged.nextPiece++;
     return;
   }
@@ -397,11 +409,11 @@ function readSnapshot(
 
 /** Joins a snapshot's chunks into one buffer. */
 export function concat(pieces: readonly Uint8Array[]): Uint8Array {
-  const whole = new Uint8Array(pieces.reduce((sum, piece) => sum + piece.byteLength, 0));
-  let at = 0;
+  const joined = new Uint8Array(pieces.reduce((sum, piece) => sum + piece.byteLength, 0));
+  let offset = 0;
   for (const piece of pieces) {
-    whole.set(piece, at);
-    at += piece.byteLength;
+    joined.set(piece, offset);
+    offset += piece.byteLength;
   }
-  return whole;
+  return joined;
 }

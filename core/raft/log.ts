@@ -1,17 +1,17 @@
 /**
  * A member's in-memory copy of the Raft log. Compaction limits it to 10,000 entries or 64 MiB, plus a tail of recent
- * entries. The Raft host (host.ts) writes the on-disk copy from the batches of output that Raft produces (`Ready`).
+ * entries. host.ts writes the copy on disk.
  *
- * The indexes are ordered base ≤ applied ≤ handed ≤ commit ≤ last. Entries up to base have been compacted away. Entries
- * up to handed have been passed to the state machine.
+ * Entries up to `base.index` have been compacted away. Entries up to `handedIndex` have been passed to the state
+ * machine, which has applied them up to `appliedIndex`.
  *
  * Invariants:
- * - L1: Entries are consecutive from base.index + 1.
+ * - L1: Entries are consecutive from `base.index` + 1.
  * - L2: Terms never decrease.
- * - L3: applied ≤ handed ≤ min(commit, persisted).
- * - L4: base ≤ applied.
+ * - L3: `appliedIndex` ≤ `handedIndex` ≤ min(`commitIndex`, `persistedIndex`) ≤ the last index.
+ * - L4: `base.index` ≤ `appliedIndex`.
  * - L5: Committed entries are never changed, and are removed only by compaction.
- * - L6: `configurations` holds the configuration at base, followed by each configuration in the entries.
+ * - L6: `configurations` holds the configuration at `base`, followed by each configuration in the entries.
  */
 import { assert } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
@@ -183,9 +183,9 @@ export function tryAppend(
 }
 
 /**
- * Finds the last entry at or before `index` whose term is at most `term`. Two logs cannot match beyond that entry. When
- * the leader searches for where a follower's log matches its own, this lets it skip a whole term per round trip.
- * Source: Raft paper §5.3 (end), etcd's log probing.
+ * Finds the last entry at or before `index` whose term is at most `term`. The leader's and the follower's logs cannot
+ * match beyond that entry. The leader can thus skip a whole term per round trip when it searches for the point where
+ * the logs match. Source: Raft paper §5.3 (end), etcd's log probing.
  */
 export function findMatchCandidate(
   log: RaftLog,
@@ -194,8 +194,8 @@ export function findMatchCandidate(
 ): { index: RaftIndex; term: number } {
   let candidate = Math.min(index, lastIndex(log));
   while (candidate > log.base.index) {
-    const own = termAt(log, candidate);
-    if (own === undefined || own <= term) break;
+    const localTerm = termAt(log, candidate);
+    if (localTerm === undefined || localTerm <= term) break;
     candidate--;
   }
   return { index: candidate, term: termAt(log, candidate) ?? 0 };
@@ -206,8 +206,11 @@ export function isUpToDate(
   log: RaftLog,
   other: { lastIndex: RaftIndex; lastTerm: number },
 ): boolean {
-  const own = lastTerm(log);
-  return other.lastTerm > own || (other.lastTerm === own && other.lastIndex >= lastIndex(log));
+  const localTerm = lastTerm(log);
+  return (
+    other.lastTerm > localTerm ||
+    (other.lastTerm === localTerm && other.lastIndex >= lastIndex(log))
+  );
 }
 
 /**

@@ -1,8 +1,9 @@
 /**
- * Rules for Raft membership changes. Members change one at a time (thesis §4.1), so that majorities of the old and new
- * configurations always overlap, and new members start as learners (thesis §4.2.1). raft.ts checks the two rules that
- * depend on the log: only one change may be in flight, and the leader must have committed an entry in its own term (the
- * correction to thesis §4.1).
+ * Rules for Raft membership changes. Members change one at a time (Raft thesis §4.1), so that majorities of the old and
+ * new configurations always overlap. New members start as learners (§4.2.1).
+ *
+ * raft.ts checks two more rules, which depend on the log: only one change may be in flight, and the leader must have
+ * committed an entry in its own term (the correction to §4.1).
  */
 import { unreachable } from "../assert.ts";
 import type { ErrorCode } from "../errors.ts";
@@ -40,7 +41,7 @@ export const PROMOTE_LAG_ENTRIES_MAX = 500;
 export function planMembership(
   configuration: Configuration,
   change: MembershipChange,
-  facts: MembershipFacts,
+  leaderState: MembershipFacts,
 ): { type: "changed"; configuration: Configuration } | { type: "unchanged" } | Refused {
   const { members } = configuration;
   const member = findMember(configuration, change.nodeId);
@@ -58,7 +59,7 @@ export function planMembership(
           nodeId: change.nodeId,
           addr: change.addr,
           isLearner: true,
-          addedAtIndex: facts.lastIndex + 1,
+          addedAtIndex: leaderState.lastIndex + 1,
         },
       ]);
     case "promote": {
@@ -67,8 +68,8 @@ export function planMembership(
           `Cannot promote "${change.nodeId}": it is not a member of the managers' Raft group, add it first`,
         );
       if (!member.isLearner) return { type: "unchanged" };
-      const match = facts.matchIndex(change.nodeId);
-      const lag = facts.lastIndex - (match ?? 0);
+      const match = leaderState.matchIndex(change.nodeId);
+      const lag = leaderState.lastIndex - (match ?? 0);
       // Wait until the learner has the entry that added it, because a member does not vote before then (see
       // `HardState.joinedIndex`).
       const hasJoined = match !== undefined && match >= member.addedAtIndex;
@@ -84,19 +85,19 @@ export function planMembership(
     }
     case "remove": {
       if (!member) return { type: "unchanged" };
-      const rest = configurationOf(members.filter((m) => m.nodeId !== change.nodeId));
-      if (member.isLearner) return { type: "changed", configuration: rest };
-      const voters = votersOf(rest);
+      const remaining = configurationOf(members.filter((m) => m.nodeId !== change.nodeId));
+      if (member.isLearner) return { type: "changed", configuration: remaining };
+      const voters = votersOf(remaining);
       if (voters.length === 0) {
         return refuse(`Cannot remove "${change.nodeId}": it is the last manager of the cluster`);
       }
-      const activeCount = voters.filter((voter) => facts.isActive(voter)).length;
+      const activeCount = voters.filter((voter) => leaderState.isActive(voter)).length;
       if (activeCount < majority(voters.length)) {
         return refuse(
           `Cannot remove "${change.nodeId}": only ${activeCount} of the ${voters.length} remaining managers are reachable, so quorum would be lost; bring a manager back first`,
         );
       }
-      return { type: "changed", configuration: rest };
+      return { type: "changed", configuration: remaining };
     }
     case "set-addr":
       if (!member) {

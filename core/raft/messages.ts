@@ -29,9 +29,9 @@ export type HardState = {
   votedFor: NodeId | undefined;
   commitIndex: RaftIndex;
   /**
-   * The index of the entry that added this node to the Raft group. It is undefined until a leader has sent it. The node
-   * neither votes nor campaigns until its log reaches this index. The reason is that the node may have been a member
-   * before, and acknowledged entries that its new log still lacks.
+   * The index of the log entry that added this node to the Raft group, or undefined until a leader has sent it. The
+   * node neither votes nor campaigns until its log reaches this index. This protects against a node that was a member
+   * before: it may have acknowledged entries that its new log still lacks.
    */
   joinedIndex: RaftIndex | undefined;
 };

@@ -1,18 +1,18 @@
 /**
- * Decides which peers' Raft messages are accepted. Plain Raft accepts messages from any node, but a removed manager's
- * certificate stays valid for months, and the node may keep running or restart from an old disk. The rules:
+ * Decides from which peers Raft messages are accepted. Plain Raft accepts messages from any node. That is unsafe here,
+ * because a removed manager's certificate stays valid for months, and the manager may keep running or restart from an
+ * old disk. The rules:
  *
- * - S1: Members of the latest configuration are accepted, and so are members of the committed one. An uncommitted
- *   removal can still be overwritten, even by the member that it removes.
- * - S2: The local log may be too far behind to list the current leader. The node's agent also receives a list of
- *   managers from the leader's dispatcher, and those managers are accepted until the local log has caught up with that
- *   list.
- * - S3: Until the log contains the entry that added this node, only the dispatcher's list counts, because the log is
- *   replaying old configurations.
- * - S4: Responses from a removed member are accepted while the leader is still informing it of its removal.
- * - S5: A member may come back after every manager it knew has been replaced. After ISOLATED_ELECTIONS election
- *   timeouts without contact, it follows a leader that appears in none of its configurations. The leader's certificate
- *   proves that it is a manager.
+ * - S1: Accept members of the latest configuration, and members of the last committed one. An uncommitted removal can
+ *   still be overwritten, even by the member that it removes.
+ * - S2: Accept the managers in the list that the leader sends to every agent, while that list is newer than the local
+ *   log. The log may be too far behind to include the current leader.
+ * - S3: Until the log contains the entry that added this node, use only the leader's list, because the log is replaying
+ *   old configurations.
+ * - S4: Accept responses from a removed member while the leader is still informing it of its removal.
+ * - S5: After ISOLATED_ELECTIONS election timeouts without contact, follow a leader that appears in no local
+ *   configuration. Every manager that this node knew may have been replaced while it was offline. The leader's
+ *   certificate proves that it is a manager.
  *
  * Rejected senders get no response. Accepted messages are also checked for contents that no correct leader sends, so
  * that a faulty peer cannot crash this node.
@@ -36,8 +36,8 @@ export function hasJoined(raft: Raft): boolean {
 }
 
 /**
- * Reports whether a Raft message of this type is accepted from this sender, according to rules S1 to S5 at the top of
- * this file.
+ * Reports whether a Raft message of this type is accepted from this sender. In general, only current managers are
+ * accepted. The top of this file lists the exact rules (S1 to S5).
  */
 export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]): boolean {
   const { log, named } = raft;
@@ -47,7 +47,7 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
     if (findMember(configurationAt(log, log.commitIndex).configuration, from)) return true;
   }
   if ((!isJoined || named.asOf > log.commitIndex) && named.nodeIds.includes(from)) return true;
-  if (isJoined && LEADER_MESSAGE_TYPES.has(type) && isAlone(raft) && !wasMember(raft, from))
+  if (isJoined && LEADER_MESSAGE_TYPES.has(type) && isIsolated(raft) && !wasMember(raft, from))
     return true;
   if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;
   // Accept the leadership handover (`timeout-now`) from the current leader even if it is no longer a member. It sends
@@ -57,7 +57,7 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
 
 /** A member counts as isolated after this many election timeouts without a message from any other member. */
 const ISOLATED_ELECTIONS = 20;
-const isAlone = (raft: Raft) =>
+const isIsolated = (raft: Raft) =>
   raft.role !== "leader" &&
   raft.tick - raft.heardTick >= ISOLATED_ELECTIONS * raft.options.electionTicks;
 

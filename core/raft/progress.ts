@@ -155,13 +155,13 @@ export function freeInflights(progress: Progress, index: RaftIndex): void {
 
 /** Records that the member's log matches up to `index`. Returns false if that was already known. */
 export function advanceMatch(progress: Progress, index: RaftIndex): boolean {
-  const isNews = index > progress.matchIndex;
-  if (isNews) {
+  const hasAdvanced = index > progress.matchIndex;
+  if (hasAdvanced) {
     progress.matchIndex = index;
     progress.isProbing = false;
   }
   progress.nextIndex = Math.max(progress.nextIndex, index + 1);
-  return isNews;
+  return hasAdvanced;
 }
 
 /**

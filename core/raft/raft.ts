@@ -90,8 +90,8 @@ export const APPEND_BYTES_MAX = 1024 * 1024;
 /** Limits on the size of one batch passed to the state machine, and on the number of entries it has yet to apply. */
 export const APPLY_BATCH_BYTES_MAX = 4 * 1024 * 1024;
 export const APPLY_PENDING_MAX = 8192;
-/** Divides the election timeout to give the minimum delay before retrying an election that had no winner. */
-const RETRY_SHARE = 5;
+/** After an election with no winner, the retry waits for at least the election timeout divided by this number. */
+const RETRY_TIMEOUT_DIVISOR = 5;
 
 export type RaftOptions = {
   nodeId: NodeId;
@@ -147,8 +147,8 @@ export type RaftInput =
     }
   | { type: "peer-unreachable"; nodeId: NodeId }
   /**
-   * Provides the current list of managers, which this node's agent received from the leader's dispatcher. It can be
-   * newer than the configuration in the local log.
+   * Provides the current list of managers, which the leader sent to this node's agent outside the Raft log. The list
+   * can be newer than the configuration in the local log.
    */
   | { type: "named"; managers: NamedManagers }
   /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
@@ -160,7 +160,10 @@ export type RaftResponse =
   | { type: "done"; requestId: number }
   | { type: "refused"; requestId: number; refusal: Refusal };
 
-/** Describes a rejected message. Either the sender is not a known manager, or the message is invalid (`fault`). */
+/**
+ * Describes a rejected Raft message. If `fault` is set, it says why the message is invalid. Otherwise the sender is not
+ * a known manager.
+ */
 export type Rejection = { from: NodeId; fault: string | undefined };
 
 /** The changes to persist atomically, in the order of the fields. */
@@ -262,8 +265,8 @@ export type Raft = {
   reads: ReadState;
   incoming: IncomingSnapshot | undefined;
   /**
-   * The index of the log entry that removed this node from the cluster. Either the leader reported it, or this node
-   * committed the entry while it was the leader.
+   * The index of the log entry that removed this node from the cluster, or 0. It is set when the leader reports the
+   * removal, or when this node commits its own removal as the leader.
    */
   removedAtIndex: RaftIndex;
   isRemovalReported: boolean;
@@ -348,7 +351,7 @@ export function createRaft(
     droppedCount: 0,
   };
   useConfiguration(raft);
-  drawElectionTimeout(raft);
+  randomizeElectionTimeout(raft);
   return raft;
 }
 
@@ -419,8 +422,8 @@ function stepTick(raft: Raft, isLate: boolean): void {
     // This thread was stalled, so the leader's messages may be waiting unread. Do not start an election on this tick.
     if (isLate) return;
     // A sole voter does not need to wait for the election timeout.
-    const isAlone = raft.voters.length === 1 && raft.voters[0] === raft.nodeId;
-    if ((raft.electionElapsed >= raft.electionTimeout || isAlone) && canCampaign(raft)) {
+    const isSoleVoter = raft.voters.length === 1 && raft.voters[0] === raft.nodeId;
+    if ((raft.electionElapsed >= raft.electionTimeout || isSoleVoter) && canCampaign(raft)) {
       campaign(raft, "pre-vote");
     }
     return;
@@ -449,7 +452,7 @@ function isActive(raft: Raft, nodeId: NodeId): boolean {
   return progress !== undefined && raft.tick - progress.activeTick <= raft.options.electionTicks;
 }
 
-function drawElectionTimeout(raft: Raft): void {
+function randomizeElectionTimeout(raft: Raft): void {
   const { electionTicks, random } = raft.options;
   raft.electionTimeout = electionTicks + Math.floor(random.next() * (electionTicks + 1));
 }
@@ -459,9 +462,9 @@ function drawElectionTimeout(raft: Raft): void {
  * would be pointless, because votes arrive within a round trip or not at all. A retry cannot disrupt a working leader,
  * because it starts with a pre-vote.
  */
-function drawRetryTimeout(raft: Raft): void {
+function randomizeRetryTimeout(raft: Raft): void {
   const { electionTicks, random } = raft.options;
-  const shortest = Math.max(1, Math.floor(electionTicks / RETRY_SHARE));
+  const shortest = Math.max(1, Math.floor(electionTicks / RETRY_TIMEOUT_DIVISOR));
   raft.electionTimeout = shortest + Math.floor(random.next() * electionTicks);
 }
 
@@ -484,8 +487,8 @@ function suspectLeader(raft: Raft): void {
 // ---- roles --------------------------------------------------------------------------------------
 
 /**
- * Reports whether this node may start an election. Voters may. A removed node also may, until it knows that its removal
- * is committed. The reason is that committing the removal may require this node to be the leader (Raft thesis §4.2.2).
+ * Reports whether this node may start an election. A voter may. So may a removed node that does not know yet whether
+ * its removal is committed, because committing the removal may require this node to be the leader (Raft thesis §4.2.2).
  */
 function canCampaign(raft: Raft): boolean {
   if (!hasJoined(raft)) return false;
@@ -511,7 +514,7 @@ function becomeFollower(raft: Raft, term: number, leaderId: NodeId | undefined):
   raft.isLeaderSuspect = false;
   raft.isStatusChanged = true;
   raft.electionElapsed = 0;
-  drawElectionTimeout(raft);
+  randomizeElectionTimeout(raft);
   raft.votes.clear();
   if (wasLeader) {
     raft.progress.clear();
@@ -528,7 +531,7 @@ function campaign(raft: Raft, kind: "pre-vote" | "vote" | "forced-vote"): void {
   raft.leaderId = undefined;
   raft.isStatusChanged = true;
   raft.electionElapsed = 0;
-  drawRetryTimeout(raft);
+  randomizeRetryTimeout(raft);
   raft.votes.clear();
   raft.votes.set(raft.nodeId, true);
   if (kind === "pre-vote") {
@@ -581,8 +584,8 @@ function becomeLeader(raft: Raft): void {
   // If an uncommitted entry removes a member, keep replicating to that member so that it learns of its removal.
   const { log } = raft;
   if (raft.configurationIndex > log.commitIndex) {
-    const before = configurationAt(log, raft.configurationIndex - 1).configuration;
-    for (const member of before.members) trackRemovedMember(raft, member.nodeId);
+    const previousConfiguration = configurationAt(log, raft.configurationIndex - 1).configuration;
+    for (const member of previousConfiguration.members) trackRemovedMember(raft, member.nodeId);
   }
   // Append a no-op entry, because entries from earlier terms can be committed only together with an entry from this
   // term (Raft paper §5.4.2, §8).
@@ -602,8 +605,8 @@ function useConfiguration(raft: Raft): void {
   if (raft.role !== "leader") return;
   for (const { nodeId, addedAtIndex } of configuration.members) {
     if (nodeId === raft.nodeId) continue;
-    const known = raft.progress.get(nodeId);
-    if (known && !known.leaving) continue;
+    const existing = raft.progress.get(nodeId);
+    if (existing && !existing.leaving) continue;
     // The member is new, or was added again and may have an empty log, so discard any earlier progress.
     raft.progress.set(nodeId, newProgress(lastIndex(raft.log) + 1, raft.tick, addedAtIndex));
   }
@@ -617,10 +620,10 @@ function useConfiguration(raft: Raft): void {
  * Keeps replicating to a removed member for a while, so that it learns of its removal. The member no longer counts
  * towards quorum.
  *
- * The `epoch` field of a message normally holds the index of the entry that added the receiver. For a removed member it
- * holds LEAVING_EPOCH, because that member may already have deleted its log. Given the real index, it would consider
- * itself a member again while replaying the log. It could then act on an old configuration, such as one in which it is
- * the only voter.
+ * Messages normally tell the receiver which log entry added it (their `epoch` field). A removed member gets
+ * LEAVING_EPOCH instead, because it may already have deleted its log. With the real index, it would consider itself a
+ * member again while replaying the log. It could then act on an old configuration, such as one in which it is the only
+ * voter.
  */
 function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
@@ -647,9 +650,9 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
     raft.droppedCount++;
     return;
   }
-  const isTaken = isSenderAccepted(raft, from, message.type);
-  const fault = isTaken ? faultOf(message) : undefined;
-  if (!isTaken || fault !== undefined) {
+  const isAccepted = isSenderAccepted(raft, from, message.type);
+  const fault = isAccepted ? faultOf(message) : undefined;
+  if (!isAccepted || fault !== undefined) {
     reject(raft, from, fault);
     return;
   }
@@ -675,7 +678,7 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
       if (recordLeaderContact(raft, from, message.epoch)) stepHeartbeat(raft, from, message);
       break;
     case "snapshot-piece":
-      if (recordLeaderContact(raft, from, message.epoch)) stepSnapshotPiece(raft, from, message);
+      if (recordLeaderContact(raft, from, message.epoch)) stepSnapshotChunk(raft, from, message);
       break;
     case "append-response":
     case "append-reject":
@@ -751,8 +754,8 @@ function hasLeaderContact(raft: Raft): boolean {
   // responding.
   if (raft.role === "leader") return true;
   const { electionTicks, heartbeatTicks } = raft.options;
-  const silentTicksMax = raft.isLeaderSuspect ? 2 * heartbeatTicks : electionTicks;
-  return raft.leaderId !== undefined && raft.electionElapsed < silentTicksMax;
+  const contactTimeoutTicks = raft.isLeaderSuspect ? 2 * heartbeatTicks : electionTicks;
+  return raft.leaderId !== undefined && raft.electionElapsed < contactTimeoutTicks;
 }
 
 function respondToLowerTerm(raft: Raft, from: NodeId, message: Message): void {
@@ -760,8 +763,8 @@ function respondToLowerTerm(raft: Raft, from: NodeId, message: Message): void {
   if (type === "append" || type === "heartbeat" || type === "snapshot-piece") {
     // Send the current term to the stale leader. Otherwise it would keep leading until CheckQuorum fails, and a member
     // with a higher term could never rejoin.
-    const nothing = { epoch: 0, previousIndex: 0, hintIndex: 0, hintTerm: 0 };
-    send(raft, from, { type: "append-reject", term: raft.term, ...nothing });
+    const emptyHint = { epoch: 0, previousIndex: 0, hintIndex: 0, hintTerm: 0 };
+    send(raft, from, { type: "append-reject", term: raft.term, ...emptyHint });
   } else if (type === "pre-vote") {
     send(raft, from, { type: "pre-vote-response", term: raft.term, isGranted: false });
   }
@@ -772,11 +775,11 @@ type MessageOf<T extends Message["type"]> = Extract<Message, { type: T }>;
 function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote" | "vote">): void {
   const isPreVote = message.type === "pre-vote";
   const isForced = !isPreVote && message.isForced;
-  const isFree = isPreVote
+  const canVote = isPreVote
     ? message.term > raft.term
     : raft.votedFor === from || (raft.votedFor === undefined && raft.leaderId === undefined);
   const isGranted =
-    isFree && // One vote per term (invariant I1).
+    canVote && // One vote per term (invariant I1).
     hasJoined(raft) && // No vote before this node has joined (invariant I8).
     (isForced || !hasLeaderContact(raft)) &&
     isUpToDate(raft.log, message);
@@ -821,11 +824,11 @@ function recordLeaderContact(raft: Raft, from: NodeId, epoch: number): boolean {
   if (raft.role !== "follower" || raft.leaderId !== from) becomeFollower(raft, raft.term, from);
   if (raft.isLeaderSuspect) {
     raft.isLeaderSuspect = false;
-    drawElectionTimeout(raft);
+    randomizeElectionTimeout(raft);
   }
   raft.electionElapsed = 0;
-  // `epoch` is the index of the log entry that added this node. Keep taking it from the current leader until this
-  // node's log contains that entry. An index from an earlier leader may refer to an entry that was lost.
+  // The leader's message gives the index of the log entry that added this node (`epoch`). Update the stored index until
+  // this node's log contains that entry, because an earlier leader may have named an entry that was later lost.
   if (!hasJoined(raft)) raft.joinedIndex = epoch;
   return true;
 }
@@ -885,7 +888,7 @@ function stepHeartbeat(raft: Raft, from: NodeId, message: MessageOf<"heartbeat">
  * Receives a snapshot chunk from the leader, and installs the snapshot once all chunks have arrived. Source: Raft paper
  * §7, extended to allow several chunks in flight.
  */
-function stepSnapshotPiece(raft: Raft, from: NodeId, message: MessageOf<"snapshot-piece">): void {
+function stepSnapshotChunk(raft: Raft, from: NodeId, message: MessageOf<"snapshot-piece">): void {
   const { log, term } = raft;
   const { epoch, snapshot: meta } = message;
   if (meta.index <= log.commitIndex) {
@@ -985,19 +988,19 @@ function stepAppendResponse(raft: Raft, from: NodeId, progress: Progress, index:
     raft.droppedCount++; // The response is meant for another leader, or the member's disk was replaced.
     return;
   }
-  const isNews = advanceMatch(progress, index);
+  const hasAdvanced = advanceMatch(progress, index);
   if (progress.state === "snapshot") {
-    const wanted = progress.snapshot?.index ?? 0;
-    if (progress.matchIndex < wanted && progress.matchIndex < log.base.index) return;
+    const snapshotIndex = progress.snapshot?.index ?? 0;
+    if (progress.matchIndex < snapshotIndex && progress.matchIndex < log.base.index) return;
     becomeReplicate(progress);
   } else if (progress.state === "probe") {
     // The follower's log matches the leader's, so start pipelining appends. Do so even if the response did not advance
     // the follower's match index.
-    if (isNews || index === progress.matchIndex) becomeReplicate(progress);
+    if (hasAdvanced || index === progress.matchIndex) becomeReplicate(progress);
   } else {
     freeInflights(progress, index);
   }
-  if (!isNews) return;
+  if (!hasAdvanced) return;
   advanceCommit(raft);
   if (raft.transfer?.to === from) continueTransfer(raft);
 }
@@ -1114,7 +1117,7 @@ function replicate(raft: Raft): void {
     if (progress.state === "probe" && progress.matchIndex === 0 && !progress.isProbing) {
       sendAppend(raft, nodeId, progress);
     }
-    if (progress.state === "snapshot") sendPieces(raft, nodeId, progress);
+    if (progress.state === "snapshot") sendSnapshotChunks(raft, nodeId, progress);
     const isNoticeDue = raft.isCommitNoticeDue && lacksCommit(progress, raft.log.commitIndex);
     if (progress.isHeartbeatDue || isNoticeDue) sendHeartbeat(raft, nodeId, progress);
   }
@@ -1149,16 +1152,16 @@ function sendAppend(raft: Raft, to: NodeId, progress: Progress): boolean {
     to: lastIndex(log),
     sizeBytesMax: options.appendBytesMax,
   });
-  const reached = previousIndex + entries.length;
+  const lastSentIndex = previousIndex + entries.length;
   if (progress.state === "replicate") {
     let sizeBytes = 0;
     for (const entry of entries) sizeBytes += entrySizeBytes(entry);
-    addInflight(progress, { lastIndex: reached, sizeBytes, sentTick: raft.tick });
-    progress.nextIndex = reached + 1;
+    addInflight(progress, { lastIndex: lastSentIndex, sizeBytes, sentTick: raft.tick });
+    progress.nextIndex = lastSentIndex + 1;
   } else {
     progress.isProbing = true;
   }
-  progress.commitSent = Math.max(progress.commitSent, Math.min(log.commitIndex, reached));
+  progress.commitSent = Math.max(progress.commitSent, Math.min(log.commitIndex, lastSentIndex));
   send(raft, to, {
     type: "append",
     term: raft.term,
@@ -1205,7 +1208,7 @@ function sendHeartbeat(raft: Raft, to: NodeId, progress: Progress): void {
   });
 }
 
-function sendPieces(raft: Raft, to: NodeId, progress: Progress): void {
+function sendSnapshotChunks(raft: Raft, to: NodeId, progress: Progress): void {
   const { snapshot } = raft;
   assert(snapshot, "There is no snapshot to send");
   // A newer snapshot has replaced the one being sent, so restart the transfer.
@@ -1234,36 +1237,36 @@ function refuse(raft: Raft, requestId: number | undefined, refusal: Refusal): vo
   if (requestId !== undefined) raft.answers.push({ type: "refused", requestId, refusal });
 }
 
-function notLeader(raft: Raft, what: string): Refusal {
+function notLeader(raft: Raft, operation: string): Refusal {
   const { leaderId } = raft;
   if (leaderId === undefined || leaderId === raft.nodeId) {
-    return { code: "not-leader", message: `Cannot ${what}: no leader is known` };
+    return { code: "not-leader", message: `Cannot ${operation}: no leader is known` };
   }
   const addr = findMember(raft.configuration, leaderId)?.addr;
   return {
     code: "not-leader",
-    message: `Cannot ${what}: the leader is node "${leaderId}"`,
+    message: `Cannot ${operation}: the leader is node "${leaderId}"`,
     details: addr === undefined ? {} : { leader: { nodeId: leaderId, addr } },
   };
 }
 
 /** Returns the reason why a proposal of this size cannot be accepted now, or undefined if it can. */
-function checkProposal(raft: Raft, sizeBytes: number, what: string): Refusal | undefined {
-  if (raft.role !== "leader") return notLeader(raft, what);
+function checkProposal(raft: Raft, sizeBytes: number, operation: string): Refusal | undefined {
+  if (raft.role !== "leader") return notLeader(raft, operation);
   if (raft.transfer) {
-    return { code: "busy", message: `Cannot ${what}: a leadership transfer is in progress` };
+    return { code: "busy", message: `Cannot ${operation}: a leadership transfer is in progress` };
   }
   const { proposalBytesMax, uncommittedBytesMax } = raft.options;
   if (sizeBytes > proposalBytesMax) {
     return {
       code: "invalid-argument",
-      message: `Cannot ${what}: the size of ${sizeBytes} bytes exceeds the limit of ${proposalBytesMax}`,
+      message: `Cannot ${operation}: the size of ${sizeBytes} bytes exceeds the limit of ${proposalBytesMax}`,
     };
   }
   if (raft.uncommittedBytes > 0 && raft.uncommittedBytes + sizeBytes > uncommittedBytesMax) {
     return {
       code: "busy",
-      message: `Cannot ${what}: ${raft.uncommittedBytes} bytes of proposals are waiting to be committed; try again later`,
+      message: `Cannot ${operation}: ${raft.uncommittedBytes} bytes of proposals are waiting to be committed; try again later`,
     };
   }
   return undefined;
@@ -1287,8 +1290,8 @@ function stepProposal(raft: Raft, input: Extract<RaftInput, { type: "proposal" }
 }
 
 function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: number): void {
-  const what = `change the membership of "${change.nodeId}"`;
-  const refusal = checkProposal(raft, 0, what);
+  const operation = `change the membership of "${change.nodeId}"`;
+  const refusal = checkProposal(raft, 0, operation);
   if (refusal) {
     refuse(raft, requestId, refusal);
     return;
@@ -1299,7 +1302,7 @@ function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: n
   if (log.commitIndex < raft.noopIndex || log.commitIndex < raft.configurationIndex) {
     refuse(raft, requestId, {
       code: "busy",
-      message: `Cannot ${what}: entry ${Math.max(raft.noopIndex, raft.configurationIndex)} is not committed yet; try again later`,
+      message: `Cannot ${operation}: entry ${Math.max(raft.noopIndex, raft.configurationIndex)} is not committed yet; try again later`,
     });
     return;
   }
@@ -1399,11 +1402,11 @@ function dropWaiters(raft: Raft, index: RaftIndex): void {
 }
 
 /** Fails all pending proposals, because this node can no longer determine their outcome. */
-function failWaiters(raft: Raft, why: string): void {
+function failWaiters(raft: Raft, reason: string): void {
   for (const waiter of raft.waiters) {
     refuse(raft, waiter.requestId, {
       code: "proposal-dropped",
-      message: `Proposal at entry ${waiter.index} may or may not be committed: ${why}`,
+      message: `Proposal at entry ${waiter.index} may or may not be committed: ${reason}`,
     });
   }
   raft.waiters = [];
@@ -1419,25 +1422,25 @@ function expireWaiters(raft: Raft): void {
 // ---- leadership transfer ------------------------------------------------------------------------
 
 /** Starts a leadership transfer. Source: thesis §3.10. */
-function stepTransfer(raft: Raft, wanted: NodeId | undefined, requestId: number): void {
-  const what = "transfer leadership";
-  const refusal = checkProposal(raft, 0, what);
+function stepTransfer(raft: Raft, requested: NodeId | undefined, requestId: number): void {
+  const operation = "transfer leadership";
+  const refusal = checkProposal(raft, 0, operation);
   if (refusal) {
     refuse(raft, requestId, refusal);
     return;
   }
-  if (wanted === raft.nodeId) {
+  if (requested === raft.nodeId) {
     raft.answers.push({ type: "done", requestId });
     return;
   }
-  const to = wanted ?? bestSuccessor(raft);
+  const to = requested ?? bestSuccessor(raft);
   if (to === undefined || !isVoter(raft.configuration, to) || !raft.progress.has(to)) {
     refuse(raft, requestId, {
       code: "failed-precondition",
       message:
-        wanted === undefined
-          ? `Cannot ${what}: no other manager can be reached`
-          : `Cannot ${what} to "${wanted}": it is not a voting manager`,
+        requested === undefined
+          ? `Cannot ${operation}: no other manager can be reached`
+          : `Cannot ${operation} to "${requested}": it is not a voting manager`,
     });
     return;
   }
@@ -1474,12 +1477,12 @@ function finishTransfer(raft: Raft): void {
   }
 }
 
-function abortTransfer(raft: Raft, why: string): void {
+function abortTransfer(raft: Raft, reason: string): void {
   const { transfer } = raft;
   raft.transfer = undefined;
   refuse(raft, transfer?.requestId, {
     code: "deadline",
-    message: `Cannot transfer leadership: ${why}`,
+    message: `Cannot transfer leadership: ${reason}`,
   });
 }
 
@@ -1509,27 +1512,28 @@ function stepPersisted(raft: Raft): void {
 
 function stepApplied(raft: Raft, index: RaftIndex): void {
   const { log } = raft;
-  const before = log.appliedIndex;
+  const previousIndex = log.appliedIndex;
   // A report from before a snapshot restore can still arrive, so never move the applied index backwards.
-  log.appliedIndex = Math.max(before, Math.min(index, log.handedIndex));
-  if (before < raft.noopIndex && log.appliedIndex >= raft.noopIndex) raft.isStatusChanged = true;
+  log.appliedIndex = Math.max(previousIndex, Math.min(index, log.handedIndex));
+  if (previousIndex < raft.noopIndex && log.appliedIndex >= raft.noopIndex)
+    raft.isStatusChanged = true;
 }
 
 function stepSnapshotTaken(
   raft: Raft,
-  taken: { index: RaftIndex; pieceCount: number; sizeBytes: number; keepFrom: RaftIndex },
+  stored: { index: RaftIndex; pieceCount: number; sizeBytes: number; keepFrom: RaftIndex },
 ): void {
   const { log } = raft;
   // A newer snapshot may have arrived from the leader while this one was being taken.
-  if (taken.index <= (raft.snapshot?.index ?? 0) || taken.index < log.base.index) return;
-  assert(taken.index <= log.appliedIndex, `Snapshot ${taken.index} covers unapplied entries`);
-  const term = termAt(log, taken.index);
-  assert(term !== undefined, `The snapshot's entry ${taken.index} is missing from the log`);
-  const { configuration } = configurationAt(log, taken.index);
-  const { pieceCount, sizeBytes, index } = taken;
+  if (stored.index <= (raft.snapshot?.index ?? 0) || stored.index < log.base.index) return;
+  assert(stored.index <= log.appliedIndex, `Snapshot ${stored.index} covers unapplied entries`);
+  const term = termAt(log, stored.index);
+  assert(term !== undefined, `The snapshot's entry ${stored.index} is missing from the log`);
+  const { configuration } = configurationAt(log, stored.index);
+  const { pieceCount, sizeBytes, index } = stored;
   raft.snapshot = { index, term, configuration, pieceCount, sizeBytes };
   raft.newSnapshot = { meta: raft.snapshot, pieces: undefined };
-  const baseIndex = Math.min(taken.keepFrom - 1, index);
+  const baseIndex = Math.min(stored.keepFrom - 1, index);
   if (baseIndex > log.base.index) {
     compactLog(log, baseIndex);
     raft.isBaseChanged = true;
@@ -1649,9 +1653,9 @@ function splitMessages(
   const messagesAfter: OutgoingMessage[] = [];
   for (const outgoing of outbox) {
     const { type, term } = outgoing.message;
-    const isLeaders = type === "append" || type === "heartbeat" || type === "snapshot-piece";
-    const isEarly = isLeaders && term <= raft.durable.term;
-    (isEarly ? messagesBefore : messagesAfter).push(outgoing);
+    const isReplication = type === "append" || type === "heartbeat" || type === "snapshot-piece";
+    const canSendBeforePersist = isReplication && term <= raft.durable.term;
+    (canSendBeforePersist ? messagesBefore : messagesAfter).push(outgoing);
   }
   return { messagesBefore, messagesAfter };
 }
@@ -1691,7 +1695,7 @@ export function isLeaderReady(raft: Raft): boolean {
   return raft.role === "leader" && raft.log.handedIndex >= raft.noopIndex;
 }
 
-function settledMembers(log: RaftLog): NamedManagers {
+function committedMembers(log: RaftLog): NamedManagers {
   const { index, configuration } = configurationAt(log, log.commitIndex);
   return { nodeIds: configuration.members.map(({ nodeId }) => nodeId), asOf: index };
 }
@@ -1708,7 +1712,7 @@ export function raftStatus(raft: Raft): RaftStatus {
     isLeader,
     commitIndex: log.commitIndex,
     appliedIndex: log.appliedIndex,
-    settled: settledMembers(log),
+    settled: committedMembers(log),
     members: raft.configuration.members.map(({ nodeId, addr, isLearner }) => {
       const member = { nodeId, addr, isLearner };
       if (raft.role !== "leader") return member;

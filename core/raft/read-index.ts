@@ -1,9 +1,10 @@
 /**
- * Linearizable reads without a log entry (ReadIndex). Source: thesis §6.4.
+ * Linearizable reads without a log entry (ReadIndex). Source: Raft thesis §6.4.
  *
- * When reads arrive, the leader records its commit index, sends a heartbeat with the round's ID, and responds once a
- * majority has acknowledged it. Reads that arrive meanwhile share the next round. A follower forwards all reads of a
- * loop iteration in one request, and retransmits it until the leader responds.
+ * Reads are confirmed in batches, called rounds. The leader records its commit index, sends a heartbeat with the
+ * round's ID, and responds once a majority has acknowledged the heartbeat. Reads that arrive meanwhile go into the next
+ * round. A follower forwards its reads to the leader in one request per loop iteration, and resends the request until
+ * the leader responds.
  *
  * Invariants:
  * - R1: A round's index is taken after its reads arrived, and only once the leader has committed an entry in its term.

@@ -1,10 +1,11 @@
 /**
- * The durability marker is a small file next to raft.db that records how many batches have been committed. The state
- * row holds the same count, and the marker is written after each commit. If raft.db has a lower count, it has lost
+ * The durability marker is a small file next to raft.db that records how many write batches have been committed. It is
+ * written after each commit, and raft.db stores the same count. If the count in raft.db is lower, raft.db has lost
  * acknowledged batches: the end of its WAL is corrupt, or the file was replaced by an older copy.
  *
- * The marker is written without an fsync, so it is nearly free. After a power failure it may lag by the kernel's
- * writeback delay (about 30 s) and detect less, but it is never ahead. An unreadable marker is ignored.
+ * The marker is written without an fsync, so it costs almost nothing. After a power failure it may be behind by the
+ * kernel's writeback delay (about 30 s), and then cannot detect the loss of those last batches. It is never ahead. An
+ * unreadable marker is ignored.
  */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { isOutOfSpace } from "../sqlite-disk-full.ts";
@@ -32,10 +33,12 @@ export function openDurabilityMarker(path: string): DurabilityMarker {
   const file = openExisting(path) ?? openSync(path, "w+", 0o600);
   const bytes = new Uint8Array(BYTES);
   const view = new DataView(bytes.buffer);
-  const isRead = readSync(file, bytes, 0, BYTES, 0) === BYTES;
-  const isGood =
-    isRead && view.getUint32(0) === MAGIC && view.getUint32(12) === crc32(bytes.subarray(0, 12));
-  const batchCount = isGood ? view.getFloat64(4) : undefined;
+  const isComplete = readSync(file, bytes, 0, BYTES, 0) === BYTES;
+  const isValid =
+    isComplete &&
+    view.getUint32(0) === MAGIC &&
+    view.getUint32(12) === crc32(bytes.subarray(0, 12));
+  const batchCount = isValid ? view.getFloat64(4) : undefined;
   view.setUint32(0, MAGIC);
   return {
     batchCount,

@@ -67,7 +67,7 @@ const DURABILITY_MARKER_NAME = "witness";
  * The name of the file that is created when raft.db is found to be corrupt. It contains the reason, and keeps the log
  * from being opened again.
  */
-const MARK_NAME = "damaged";
+const CORRUPTION_FILE_NAME = "damaged";
 /** "shol" in ASCII. It identifies the database as a shoal Raft log. */
 const APPLICATION_ID = 0x73686f6c;
 /**
@@ -82,7 +82,7 @@ const WAL_CHECKPOINT_PAGES = 4_000;
 /** The WAL's preallocated size. It leaves room for a large last batch before a checkpoint. */
 const WAL_BYTES = 17 * 1024 * 1024;
 /** With less free disk space than this, the WAL is not preallocated. Writes are then slower. */
-const WAL_FROM_FREE_BYTES = 128 * 1024 * 1024;
+const WAL_PREALLOCATION_FREE_BYTES_MIN = 128 * 1024 * 1024;
 
 const SCHEMA = `
 CREATE TABLE state (
@@ -113,7 +113,7 @@ const STEPS: readonly MigrationStep[] = [
     change: (db) => {
       const row = selectState(db);
       // Leave a corrupt row unchanged, so that readState rejects it.
-      if (!row || !isStateGood(row)) return;
+      if (!row || !isStateValid(row)) return;
       const body = JSON.stringify({ ...(JSON.parse(row.body) as object), batchCount: 0 });
       db.run("UPDATE state SET body = ?, checksum = ? WHERE id = 1", [body, textChecksum(body)]);
     },
@@ -187,58 +187,58 @@ export function openSqliteLog(options: OpenOptions): SqliteLog {
   mkdirSync(dir, { recursive: true, mode: 0o700 });
   const loss: Loss = {
     text: undefined,
-    found: (what) => {
-      if (options.acceptLoss !== true) throw damaged(path, what);
-      loss.text ??= what;
+    report: (problem) => {
+      if (options.acceptLoss !== true) throw corruptionError(path, problem);
+      loss.text ??= problem;
     },
   };
   try {
-    const mark = readMark(dir);
-    if (mark !== undefined) loss.found(mark);
+    const earlierCorruption = readCorruptionFile(dir);
+    if (earlierCorruption !== undefined) loss.report(earlierCorruption);
     const { db, hasTornTail } = openFile(dir, loss);
-    const witness = openDurabilityMarker(join(dir, DURABILITY_MARKER_NAME));
+    const marker = openDurabilityMarker(join(dir, DURABILITY_MARKER_NAME));
     try {
       // A crash left a partial transaction at the end of the WAL. Truncate the WAL, because leftover frames that follow
       // newly written frames would look like corruption.
       if (hasTornTail) db.run("PRAGMA wal_checkpoint(TRUNCATE)");
-      const log = serve(db, witness, options, loss);
-      rmSync(join(dir, MARK_NAME), { force: true });
+      const log = createLog(db, marker, options, loss);
+      rmSync(join(dir, CORRUPTION_FILE_NAME), { force: true });
       preallocateWal(dir, options.walBytes ?? WAL_BYTES);
       return log;
     } catch (error) {
-      witness.close();
+      marker.close();
       db.close();
       throw error;
     }
   } catch (error) {
-    if (isCorruption(error)) throw damaged(path, error.message);
+    if (isCorruption(error)) throw corruptionError(path, error.message);
     throw error;
   }
 }
 
 /**
- * Records any missing or corrupt data that is detected while the log is opened. `found` throws unless the `acceptLoss`
+ * Records any missing or corrupt data that is detected while the log is opened. `report` throws unless the `acceptLoss`
  * option is set.
  */
-type Loss = { text: string | undefined; found(what: string): void };
+type Loss = { text: string | undefined; report(problem: string): void };
 
-function readMark(dir: string): string | undefined {
-  const path = join(dir, MARK_NAME);
+function readCorruptionFile(dir: string): string | undefined {
+  const path = join(dir, CORRUPTION_FILE_NAME);
   return existsSync(path) ? readFileSync(path, "utf8") : undefined;
 }
 
 /** Preallocates the WAL with zeros, which SQLite does not mistake for frames. SQLite then keeps the file's size. */
 function preallocateWal(dir: string, sizeBytes: number): void {
   const { bavail, bsize } = statfsSync(dir);
-  if (bavail * bsize < WAL_FROM_FREE_BYTES) return;
+  if (bavail * bsize < WAL_PREALLOCATION_FREE_BYTES_MIN) return;
   const path = join(dir, `${FILE_NAME}-wal`);
   if (!existsSync(path)) return;
   const file = openSync(path, "r+");
   try {
     const { size } = fstatSync(file);
     const zeros = new Uint8Array(1024 * 1024);
-    for (let at = size; at < sizeBytes; at += zeros.length) {
-      writeSync(file, zeros, 0, Math.min(zeros.length, sizeBytes - at), at);
+    for (let offset = size; offset < sizeBytes; offset += zeros.length) {
+      writeSync(file, zeros, 0, Math.min(zeros.length, sizeBytes - offset), offset);
     }
     if (size < sizeBytes) fdatasyncSync(file);
   } catch (error) {
@@ -263,7 +263,7 @@ function openFile(dir: string, loss: Loss): { db: Database; hasTornTail: boolean
     const [tables] = selectOnce<{ n: number }>(db, "SELECT count(*) AS n FROM sqlite_schema");
     // Inspect the WAL now: the exclusive lock is held, and this process has not written to it yet.
     const wal = inspectWal(`${path}-wal`);
-    if (wal?.corruption !== undefined) loss.found(wal.corruption);
+    if (wal?.corruption !== undefined) loss.report(wal.corruption);
     if (readUserVersion(db) === 0 && tables?.n === 0) {
       db.run("BEGIN IMMEDIATE");
       db.run(SCHEMA);
@@ -318,16 +318,16 @@ function selectOnce<Row>(db: Database, sql: string, ...values: number[]): Row[] 
   }
 }
 
-function serve(
+function createLog(
   db: Database,
-  witness: DurabilityMarker,
+  marker: DurabilityMarker,
   options: OpenOptions,
   loss: Loss,
 ): SqliteLog {
-  const { dir, nodeId, room = {}, sealer } = options;
+  const { dir, nodeId, room: diskFullOptions = {}, sealer } = options;
   const path = join(dir, FILE_NAME);
   const [check] = selectOnce<{ integrity_check: string }>(db, "PRAGMA integrity_check(1)");
-  if (check?.integrity_check !== "ok") throw damaged(path, `${check?.integrity_check}`);
+  if (check?.integrity_check !== "ok") throw corruptionError(path, `${check?.integrity_check}`);
   const row = readState(db, path);
   if (row && row.nodeId !== nodeId) {
     throw new ClusterError(
@@ -344,19 +344,20 @@ function serve(
       { details: { isDamaged: true } },
     );
   }
-  const known = row?.batchCount ?? 0;
-  const answered = witness.batchCount ?? 0;
-  if (known < answered) loss.found(`the last ${answered - known} write batches are missing`);
+  const storedBatchCount = row?.batchCount ?? 0;
+  const markerBatchCount = marker.batchCount ?? 0;
+  if (storedBatchCount < markerBatchCount)
+    loss.report(`the last ${markerBatchCount - storedBatchCount} write batches are missing`);
   let stored = readStored(db, row, path, loss, sealer);
-  const beginning = options.begin?.(stored, row === undefined);
+  const initialBatch = options.begin?.(stored, row === undefined);
 
   const statements = prepareStatements(db);
-  const writeBatch = (batch: PersistBatch, kept: Kept): Kept => {
+  const writeBatch = (batch: PersistBatch, cached: CachedState): CachedState => {
     statements.begin.run();
     try {
-      const next = writeRows(statements, { nodeId, sealer }, batch, kept);
+      const next = writeRows(statements, { nodeId, sealer }, batch, cached);
       statements.commit.run();
-      witness.record(next.batchCount);
+      marker.record(next.batchCount);
       return next;
     } catch (error) {
       // On a full disk SQLite has already rolled back, and a failing ROLLBACK would hide the original error.
@@ -366,13 +367,13 @@ function serve(
   };
   const lastIndex = lastIndexOf(stored);
   if (loss.text !== undefined) statements.deleteFrom.run(lastIndex + 1);
-  let kept: Kept = { ...stored, lastIndex, batchCount: known };
-  if (beginning) {
-    kept = writeBatch(beginning, kept);
+  let cached: CachedState = { ...stored, lastIndex, batchCount: storedBatchCount };
+  if (initialBatch) {
+    cached = writeBatch(initialBatch, cached);
     // Read the log back, so that the returned state is exactly the state on disk.
     stored = readStored(db, readState(db, path), path, loss, sealer);
   } else {
-    witness.record(known);
+    marker.record(storedBatchCount);
   }
   // Delete the chunks of any snapshot that was partly written but never took effect.
   statements.deleteOtherPieces.run(stored.snapshot?.index ?? 0);
@@ -386,33 +387,35 @@ function serve(
       return work();
     } catch (error) {
       if (!isCorruption(error) && !isDamaged(error)) throw error;
-      writeMark(dir, error.message);
-      throw isCorruption(error) ? damaged(path, error.message) : error;
+      writeCorruptionFile(dir, error.message);
+      throw isCorruption(error) ? corruptionError(path, error.message) : error;
     }
   };
   return {
     stored,
     lost: loss.text,
     persist: (batch) => {
-      kept = guard(() => retryWhileDiskFull(dir, room, () => writeBatch(batch, kept)));
+      cached = guard(() =>
+        retryWhileDiskFull(dir, diskFullOptions, () => writeBatch(batch, cached)),
+      );
     },
     stageSnapshotPiece: (index, piece, data) => {
       const stage = () => insertPiece(statements, sealer, { index, piece, data });
-      guard(() => retryWhileDiskFull(dir, room, stage));
+      guard(() => retryWhileDiskFull(dir, diskFullOptions, stage));
     },
     readSnapshotPiece: (index, piece) =>
       guard(() => {
-        const found = statements.selectPiece.get(index, piece);
-        if (!found) return undefined;
-        if (crc32(found.data) !== found.checksum) throw corruptChunkError(path, index, piece);
-        if (found.is_sealed === 0) return found.data;
-        return sealerOf(sealer).open(SEAL_CONTEXTS.snapshotChunk(index, piece), found.data);
+        const row = statements.selectPiece.get(index, piece);
+        if (!row) return undefined;
+        if (crc32(row.data) !== row.checksum) throw corruptChunkError(path, index, piece);
+        if (row.is_sealed === 0) return row.data;
+        return sealerOf(sealer).open(SEAL_CONTEXTS.snapshotChunk(index, piece), row.data);
       }),
     close: () => {
       // Statements left open would keep the file locked.
       for (const statement of Object.values(statements)) statement.finalize();
       db.close(true);
-      witness.close();
+      marker.close();
     },
   };
 }
@@ -421,16 +424,18 @@ function serve(
  * Records the corruption in the `damaged` file, ignoring write errors. If the write fails, the next start has to detect
  * the corruption again.
  */
-function writeMark(dir: string, what: string): void {
+function writeCorruptionFile(dir: string, problem: string): void {
   try {
-    writeFileSync(join(dir, MARK_NAME), `corruption found at run time: ${what}`, { mode: 0o600 });
+    writeFileSync(join(dir, CORRUPTION_FILE_NAME), `corruption found at run time: ${problem}`, {
+      mode: 0o600,
+    });
   } catch (error) {
     if (typeof (error as NodeJS.ErrnoException).code !== "string") throw error;
   }
 }
 
 /** Values from raft.db's state row. They are kept in memory because every write batch rewrites the whole row. */
-type Kept = {
+type CachedState = {
   base: LogBase;
   snapshot: SnapshotMeta | undefined;
   batchCount: number;
@@ -466,8 +471,13 @@ function prepareStatements(db: Database) {
 
 type Owner = { nodeId: NodeId; sealer: RowSealer | undefined };
 
-function writeRows(statements: Statements, owner: Owner, batch: PersistBatch, before: Kept): Kept {
-  const base = batch.base ?? before.base;
+function writeRows(
+  statements: Statements,
+  owner: Owner,
+  batch: PersistBatch,
+  previous: CachedState,
+): CachedState {
+  const base = batch.base ?? previous.base;
   if (batch.isLogCleared) statements.deleteFrom.run(0);
   if (batch.base) statements.deleteTo.run(batch.base.index);
   if (batch.snapshot) {
@@ -477,17 +487,17 @@ function writeRows(statements: Statements, owner: Owner, batch: PersistBatch, be
     });
     statements.deleteOtherPieces.run(meta.index);
   }
-  writeEntries(statements, owner.sealer, batch.entries, before.lastIndex);
-  const lastKept = batch.isLogCleared ? base.index : before.lastIndex;
-  const kept: Kept = {
+  writeEntries(statements, owner.sealer, batch.entries, previous.lastIndex);
+  const lastRetainedIndex = batch.isLogCleared ? base.index : previous.lastIndex;
+  const cached: CachedState = {
     base,
-    snapshot: batch.snapshot?.meta ?? before.snapshot,
-    batchCount: before.batchCount + 1,
-    lastIndex: Math.max(base.index, batch.entries.at(-1)?.index ?? lastKept),
+    snapshot: batch.snapshot?.meta ?? previous.snapshot,
+    batchCount: previous.batchCount + 1,
+    lastIndex: Math.max(base.index, batch.entries.at(-1)?.index ?? lastRetainedIndex),
   };
-  const body = JSON.stringify(stateRow(owner, batch.hardState, kept));
+  const body = JSON.stringify(stateRow(owner, batch.hardState, cached));
   statements.writeState.run(body, textChecksum(body));
-  return kept;
+  return cached;
 }
 
 function insertPiece(
@@ -539,10 +549,10 @@ function entryChecksum(index: RaftIndex, term: number, type: number, data: Uint8
 
 // ---- reading ------------------------------------------------------------------------------------
 
-function damaged(path: string, what: string): ClusterError {
+function corruptionError(path: string, problem: string): ClusterError {
   return new ClusterError(
     "internal",
-    `Cannot read "${path}": ${what}; remove this manager from the cluster, delete the directory and let it join again`,
+    `Cannot read "${path}": ${problem}; remove this manager from the cluster, delete the directory and let it join again`,
     // This flag makes the agent rebuild the manager from its peers.
     { details: { isDamaged: true } },
   );
@@ -553,7 +563,7 @@ function isDamaged(error: unknown): error is ClusterError {
 }
 
 function corruptChunkError(path: string, index: RaftIndex, piece: number): ClusterError {
-  return damaged(path, `piece ${piece} of snapshot ${index} does not match its checksum`);
+  return corruptionError(path, `piece ${piece} of snapshot ${index} does not match its checksum`);
 }
 
 /** Reports whether SQLite itself detected corruption, in structures that shoal's checksums do not cover. */
@@ -567,7 +577,7 @@ function selectState(db: Database): StateText | undefined {
   return selectOnce<StateText>(db, "SELECT body, checksum FROM state WHERE id = 1")[0];
 }
 
-function isStateGood({ body, checksum }: StateText): boolean {
+function isStateValid({ body, checksum }: StateText): boolean {
   return textChecksum(body) === checksum;
 }
 
@@ -578,13 +588,13 @@ function textChecksum(text: string): number {
 function readState(db: Database, path: string): StateRow | undefined {
   const row = selectState(db);
   if (!row) return undefined;
-  if (!isStateGood(row)) throw damaged(path, "the state row does not match its checksum");
+  if (!isStateValid(row)) throw corruptionError(path, "the state row does not match its checksum");
   // The cast is safe: stateRow() wrote the body, and its checksum matches.
   return JSON.parse(row.body) as StateRow;
 }
 
-function stateRow({ nodeId, sealer }: Owner, hardState: HardState, kept: Kept): StateRow {
-  const { base, snapshot, batchCount } = kept;
+function stateRow({ nodeId, sealer }: Owner, hardState: HardState, cached: CachedState): StateRow {
+  const { base, snapshot, batchCount } = cached;
   return {
     nodeId,
     term: hardState.term,
@@ -607,8 +617,8 @@ function stateRow({ nodeId, sealer }: Owner, hardState: HardState, kept: Kept): 
 }
 
 function membersText({ configuration }: LogBase): string {
-  const known = membersTexts.get(configuration);
-  if (known !== undefined) return known;
+  const cachedText = membersTexts.get(configuration);
+  if (cachedText !== undefined) return cachedText;
   const text = new TextDecoder().decode(encodeConfiguration(configuration));
   membersTexts.set(configuration, text);
   return text;
@@ -639,8 +649,8 @@ function readStored(
   const base = baseOf(row.base);
   const entries = readEntries(db, base.index, row.commitIndex, loss, sealer);
   const { snapshot } = row;
-  if (base.index > (snapshot?.index ?? 0)) throw damaged(path, "the snapshot is missing");
-  if (snapshot) checkPieces(db, snapshot, path, loss);
+  if (base.index > (snapshot?.index ?? 0)) throw corruptionError(path, "the snapshot is missing");
+  if (snapshot) verifyChunks(db, snapshot, path, loss);
   return {
     hardState: {
       term: row.term,
@@ -662,24 +672,24 @@ function readStored(
 }
 
 /** Verifies the snapshot's chunks when the log is opened, so that corruption is found before the snapshot is needed. */
-function checkPieces(
+function verifyChunks(
   db: Database,
   { index, pieceCount }: { index: RaftIndex; pieceCount: number },
   path: string,
   loss: Loss,
 ): void {
   const countSql = "SELECT count(*) AS n FROM snapshot_piece WHERE snapshot_index = ?";
-  const [found] = selectOnce<{ n: number }>(db, countSql, index);
-  if (found?.n !== pieceCount) {
-    throw damaged(path, `only ${found?.n} of ${pieceCount} snapshot chunks are present`);
+  const [count] = selectOnce<{ n: number }>(db, countSql, index);
+  if (count?.n !== pieceCount) {
+    throw corruptionError(path, `only ${count?.n} of ${pieceCount} snapshot chunks are present`);
   }
   const sql = "SELECT data, checksum FROM snapshot_piece WHERE snapshot_index = ?1 AND piece = ?2";
   for (let piece = 0; piece < pieceCount; piece++) {
     const [row] = selectOnce<{ data: Uint8Array; checksum: number }>(db, sql, index, piece);
     if (row && crc32(row.data) === row.checksum) continue;
-    // Report the corruption instead of throwing. It may be tolerable, because the snapshot is needed only if state.db
-    // or another manager has not caught up to its index.
-    loss.found(`piece ${piece} of snapshot ${index} does not match its checksum`);
+    // Corruption here is fatal only if the `acceptLoss` option is not set. The log can work without the snapshot,
+    // unless state.db or another manager is behind the snapshot's index.
+    loss.report(`piece ${piece} of snapshot ${index} does not match its checksum`);
   }
 }
 
@@ -707,7 +717,7 @@ function readEntries(
   }
   const last = baseIndex + entries.length;
   if (entries.length < rows.length || last < commitIndex) {
-    loss.found(`entry ${last + 1} is missing or does not match its checksum`);
+    loss.report(`entry ${last + 1} is missing or does not match its checksum`);
   }
   return entries;
 }
@@ -746,7 +756,7 @@ export function adoptedBatch(
   const configuration = last ? decodeConfiguration(last.data) : stored.base.configuration;
   const { hardState } = stored;
   const base = { index, term: hardState.term, configuration };
-  const pieces = piecesOf(snapshot);
+  const pieces = splitIntoChunks(snapshot);
   return {
     hardState: { ...hardState, commitIndex: index },
     isLogCleared: true,
@@ -759,10 +769,10 @@ export function adoptedBatch(
   };
 }
 
-function piecesOf(snapshot: Uint8Array): Uint8Array[] {
+function splitIntoChunks(snapshot: Uint8Array): Uint8Array[] {
   const pieces: Uint8Array[] = [];
-  for (let at = 0; at < snapshot.length; at += SNAPSHOT_CHUNK_BYTES) {
-    pieces.push(snapshot.subarray(at, at + SNAPSHOT_CHUNK_BYTES));
+  for (let offset = 0; offset < snapshot.length; offset += SNAPSHOT_CHUNK_BYTES) {
+    pieces.push(snapshot.subarray(offset, offset + SNAPSHOT_CHUNK_BYTES));
   }
   return pieces;
 }

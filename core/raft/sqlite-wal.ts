@@ -2,10 +2,10 @@
  * Checks a SQLite write-ahead log (WAL) for corruption before anything is written to it. SQLite itself stops at the
  * first frame with a bad checksum and silently discards the rest.
  *
- * After a power failure, at most one unsynced transaction can follow the last good frame, truncated or with its pages
- * out of order. A second transaction starts only once the first is on disk. So if the bad frame is followed by a commit
- * and then by another frame with the current salts, synced data has been corrupted. A bad last transaction proves
- * nothing; sqlite-durability-marker.ts covers that case.
+ * A bad frame is normal after a power failure, but only in the last transaction, because a transaction starts only once
+ * the previous one is on disk. So if a bad frame is followed by a commit and then by another current frame, data that
+ * was already synced has been corrupted. (A frame is current if its salts match the WAL header.) Damage to the last
+ * transaction cannot be told from a power failure; sqlite-durability-marker.ts covers that case.
  *
  * Source: https://www.sqlite.org/fileformat2.html#walformat
  */
@@ -23,8 +23,8 @@ export type WalFindings = {
   /** If frames that were synced to disk appear to be corrupt, this describes the evidence. */
   corruption?: string;
   /**
-   * True if the WAL ends with an interrupted transaction: the last readable frame is followed by more frames with the
-   * current salts.
+   * True if the WAL ends with an interrupted transaction. That is the case if unreadable frames at its end have the
+   * same salt values as the WAL header.
    */
   hasTornTail: boolean;
 };
@@ -54,53 +54,56 @@ function inspect(file: number, size: number): WalFindings | undefined {
   const sum: Sum = [0, 0];
   addChecksum(sum, head.subarray(0, 24), isLittleEndian);
   const pageBytes = view.getUint32(8);
-  const isGood =
+  const isHeaderValid =
     magic >>> 1 === MAGIC >>> 1 &&
     sum[0] === view.getUint32(24) &&
     sum[1] === view.getUint32(28) &&
     pageBytes >= 512 &&
     pageBytes <= PAGE_BYTES_MAX;
   // The header fits in one sector, so a bad header cannot be the result of a partial write.
-  if (!isGood)
+  if (!isHeaderValid)
     return { commitCount: 0, corruption: "the header of its WAL is damaged", hasTornTail: false };
 
   const [salt1, salt2] = [view.getUint32(16), view.getUint32(20)];
   const frameBytes = FRAME_HEADER_BYTES + pageBytes;
-  const found: WalFindings = { commitCount: 0, hasTornTail: false };
-  let badAt: number | undefined;
-  let isCommitBehind = false;
-  let number = 0;
-  for (let at = HEADER_BYTES; at + frameBytes <= size; at += frameBytes) {
-    number++;
-    const frame = readAt(file, at, badAt === undefined ? frameBytes : FRAME_HEADER_BYTES);
+  const findings: WalFindings = { commitCount: 0, hasTornTail: false };
+  let firstBadFrame: number | undefined;
+  let hasCommitAfterBadFrame = false;
+  let frameNumber = 0;
+  for (let offset = HEADER_BYTES; offset + frameBytes <= size; offset += frameBytes) {
+    frameNumber++;
+    const frame = readAt(
+      file,
+      offset,
+      firstBadFrame === undefined ? frameBytes : FRAME_HEADER_BYTES,
+    );
     const frameView = viewOf(frame);
-    const isOfThisGeneration =
-      frameView.getUint32(8) === salt1 && frameView.getUint32(12) === salt2;
+    const hasCurrentSalts = frameView.getUint32(8) === salt1 && frameView.getUint32(12) === salt2;
     const isCommit = frameView.getUint32(4) !== 0;
-    if (badAt === undefined) {
-      if (isOfThisGeneration) {
+    if (firstBadFrame === undefined) {
+      if (hasCurrentSalts) {
         addChecksum(sum, frame.subarray(0, 8), isLittleEndian);
         addChecksum(sum, frame.subarray(FRAME_HEADER_BYTES), isLittleEndian);
       }
       if (
-        isOfThisGeneration &&
+        hasCurrentSalts &&
         sum[0] === frameView.getUint32(16) &&
         sum[1] === frameView.getUint32(20)
       ) {
-        if (isCommit) found.commitCount++;
+        if (isCommit) findings.commitCount++;
         continue;
       }
-      badAt = number;
-    } else if (isOfThisGeneration && isCommitBehind) {
-      found.corruption = `frame ${badAt} of its write-ahead log is damaged, although later transactions were written after it`;
+      firstBadFrame = frameNumber;
+    } else if (hasCurrentSalts && hasCommitAfterBadFrame) {
+      findings.corruption = `frame ${firstBadFrame} of its write-ahead log is damaged, although later transactions were written after it`;
       break;
     }
-    if (isOfThisGeneration) {
-      found.hasTornTail = true;
-      isCommitBehind ||= isCommit;
+    if (hasCurrentSalts) {
+      findings.hasTornTail = true;
+      hasCommitAfterBadFrame ||= isCommit;
     }
   }
-  return found;
+  return findings;
 }
 
 type Sum = [number, number];
@@ -109,9 +112,9 @@ type Sum = [number, number];
 function addChecksum(sum: Sum, bytes: Uint8Array, isLittleEndian: boolean): void {
   const view = viewOf(bytes);
   let [s0, s1] = sum;
-  for (let at = 0; at < bytes.length; at += 8) {
-    s0 = (s0 + view.getUint32(at, isLittleEndian) + s1) >>> 0;
-    s1 = (s1 + view.getUint32(at + 4, isLittleEndian) + s0) >>> 0;
+  for (let offset = 0; offset < bytes.length; offset += 8) {
+    s0 = (s0 + view.getUint32(offset, isLittleEndian) + s1) >>> 0;
+    s1 = (s1 + view.getUint32(offset + 4, isLittleEndian) + s0) >>> 0;
   }
   sum[0] = s0;
   sum[1] = s1;
@@ -121,7 +124,7 @@ function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-function readAt(file: number, at: number, count: number): Uint8Array {
+function readAt(file: number, offset: number, count: number): Uint8Array {
   const bytes = new Uint8Array(count);
-  return bytes.subarray(0, readSync(file, bytes, 0, count, at));
+  return bytes.subarray(0, readSync(file, bytes, 0, count, offset));
 }

@@ -52,7 +52,7 @@ import {
  */
 const COMMIT_NOTICE_MS = 1;
 
-type Waiter = { resolve(answer: ConsensusResponse): void; reject(error: Error): void };
+type Waiter = { resolve(response: ConsensusResponse): void; reject(error: Error): void };
 type Init = Extract<ConsensusInput, { type: "init" }>;
 
 type CreateRaftTransport = (failed: (nodeId: NodeId) => void) => RaftTransport;
@@ -65,7 +65,7 @@ type Worker = {
   host: Host;
   waiters: Map<number, Waiter>;
   nextRequestId: number;
-  isTurnScheduled: boolean;
+  isIterationScheduled: boolean;
   /**
    * True once the worker is stopping. The log is about to be closed, so an already scheduled loop iteration must not
    * run.
@@ -83,11 +83,11 @@ type ConsensusWorkerDeps = {
 };
 
 /** Starts the consensus worker in this thread, and handles the main thread's `ConsensusInput` messages. */
-export function startConsensusWorker(outside: ConsensusWorkerDeps = {}): void {
+export function startConsensusWorker(deps: ConsensusWorkerDeps = {}): void {
   useNativeCrc32(nativeCrc32);
   let worker: Worker | undefined;
   const begin = async (init: Init, port: MessagePort): Promise<ConsensusResponse> => {
-    worker = await open(init, port, server, outside);
+    worker = await open(init, port, server, deps);
     const { lost } = worker.log;
     const status = raftStatus(worker.host.raft);
     return { type: "ready", status, ...(lost === undefined ? {} : { lost }) };
@@ -115,21 +115,21 @@ async function open(
   server: WorkerServer<ConsensusOutput>,
   { makeLines, snapshotFault }: ConsensusWorkerDeps,
 ): Promise<Worker> {
-  const line = await openedState(state);
-  const { appliedIndex } = line;
+  const stateChannel = await waitForStateOpened(state);
+  const { appliedIndex } = stateChannel;
   const holder: { worker?: Worker } = {};
-  const room: DiskFullOptions = {
+  const diskFullOptions: DiskFullOptions = {
     ...(init.ballastPath === undefined ? {} : { ballastPath: init.ballastPath }),
     onFull: (isFull) => reportDiskFull(server, holder.worker, isFull),
   };
-  let log = openLog(init, room);
+  let log = openLog(init, diskFullOptions);
   const last = log.stored.base.index + log.stored.entries.length;
-  if (appliedIndex > last && mayLose(init)) {
-    log = await adoptState(log, line, state, () => {
+  if (appliedIndex > last && isLossAcceptable(init)) {
+    log = await recoverFromState(log, stateChannel, state, () => {
       // Reopen without `forceNewCluster`, because the first openLog call has already appended the single-member
       // configuration.
       const { forceNewCluster: _, ...rest } = init;
-      return openLog({ ...rest, acceptLoss: true }, room);
+      return openLog({ ...rest, acceptLoss: true }, diskFullOptions);
     });
   } else if (appliedIndex > last) {
     log.close();
@@ -140,18 +140,18 @@ async function open(
       { details: { isDamaged: true } },
     );
   }
-  const lines = makeLines?.((nodeId) => {
+  const transport = makeLines?.((nodeId) => {
     push(worker, { type: "peer-unreachable", nodeId });
     server.notify({ type: "line-failed", nodeId });
   });
   const worker: Worker = {
-    lines,
+    lines: transport,
     server,
     state,
     log,
     waiters: new Map(),
     nextRequestId: 1,
-    isTurnScheduled: false,
+    isIterationScheduled: false,
     isStopped: false,
     noticeTimer: undefined,
     tickTimer: undefined,
@@ -167,10 +167,10 @@ async function open(
       {
         storage: log,
         send: (to, data) => {
-          if (lines?.send(to, data) !== true) server.notify({ type: "send", to, data });
+          if (transport?.send(to, data) !== true) server.notify({ type: "send", to, data });
         },
         state: statePort(state),
-        answer: (answer) => settle(worker, answer),
+        answer: (response) => settle(worker, response),
         statusChanged: (status) => server.notify({ type: "status-changed", status }),
         removed: () => server.notify({ type: "removed" }),
         rejected: ({ from, fault }) =>
@@ -184,9 +184,9 @@ async function open(
     ),
   };
   holder.worker = worker;
-  line.serve((message) => handleState(worker, message));
+  stateChannel.serve((message) => handleState(worker, message));
   startTicks(worker, init);
-  scheduleTurn(worker);
+  scheduleIteration(worker);
   return worker;
 }
 
@@ -203,14 +203,14 @@ type StateChannel = {
  * Waits for the state worker's first message, `opened`. One listener stays on the port throughout, because a port can
  * lose messages while listeners are swapped.
  */
-function openedState(state: MessagePort): Promise<StateChannel> {
+function waitForStateOpened(state: MessagePort): Promise<StateChannel> {
   return new Promise((resolve) => {
-    const early: StateToConsensus[] = [];
+    const queued: StateToConsensus[] = [];
     let handler: ((message: StateToConsensus) => void) | undefined;
     let isOpened = false;
     const serve = (next: (message: StateToConsensus) => void) => {
       handler = next;
-      for (const message of early.splice(0)) next(message);
+      for (const message of queued.splice(0)) next(message);
     };
     state.on("message", (message: StateToConsensus) => {
       if (!isOpened) {
@@ -223,7 +223,7 @@ function openedState(state: MessagePort): Promise<StateChannel> {
       } else if (handler) {
         handler(message);
       } else {
-        early.push(message);
+        queued.push(message);
       }
     });
   });
@@ -259,17 +259,17 @@ function reportDiskFull(
  * Recovers a cluster's only manager when its Raft log has lost entries. The state database has already applied those
  * entries, so the log restarts from a snapshot of that database and no data is lost.
  */
-async function adoptState(
+async function recoverFromState(
   log: SqliteLog,
-  line: StateChannel,
+  stateChannel: StateChannel,
   state: MessagePort,
   reopen: () => SqliteLog,
 ): Promise<SqliteLog> {
-  const asked: ConsensusToState = { type: "take-snapshot" };
-  state.postMessage(asked);
+  const snapshotRequest: ConsensusToState = { type: "take-snapshot" };
+  state.postMessage(snapshotRequest);
   const { index, data } = await new Promise<Extract<StateToConsensus, { type: "snapshot" }>>(
     (resolve) => {
-      line.serve((message) => {
+      stateChannel.serve((message) => {
         if (message.type === "snapshot") resolve(message);
       });
     },
@@ -283,18 +283,18 @@ async function adoptState(
 }
 
 /** Reports whether data loss is acceptable: this is the only manager, or the operator is forcing a new cluster. */
-function mayLose({ acceptLoss, forceNewCluster }: Init): boolean {
+function isLossAcceptable({ acceptLoss, forceNewCluster }: Init): boolean {
   return acceptLoss === true || forceNewCluster !== undefined;
 }
 
-function openLog(init: Init, room: DiskFullOptions): SqliteLog {
+function openLog(init: Init, diskFullOptions: DiskFullOptions): SqliteLog {
   const { dir, nodeId, bootstrap, forceNewCluster } = init;
   return openSqliteLog({
     dir,
     nodeId,
-    room,
+    room: diskFullOptions,
     ...(init.storageKey ? { sealer: createRowSealer(init.storageKey) } : {}),
-    acceptLoss: mayLose(init),
+    acceptLoss: isLossAcceptable(init),
     begin: (stored, isEmpty) => {
       if (bootstrap && isEmpty) return bootstrapBatch(nodeId, bootstrap.addr);
       if (!forceNewCluster) return undefined;
@@ -325,8 +325,8 @@ function statePort(state: MessagePort) {
       }),
     restore: (snapshot: { index: RaftIndex; term: number; data: Uint8Array<ArrayBuffer> }) =>
       post({ type: "restore", ...snapshot }, [snapshot.data.buffer]),
-    leadership: (told: { isLeader: boolean; term: number; leaderId: string | undefined }) => {
-      const { isLeader, term, leaderId } = told;
+    leadership: (leadership: { isLeader: boolean; term: number; leaderId: string | undefined }) => {
+      const { isLeader, term, leaderId } = leadership;
       post({ type: "leadership", isLeader, term, ...(leaderId === undefined ? {} : { leaderId }) });
     },
     takeSnapshot: () => post({ type: "take-snapshot" }),
@@ -429,33 +429,33 @@ function handle(
   }
 }
 
-function request(worker: Worker, ask: (requestId: number) => void): Promise<ConsensusResponse> {
+function request(worker: Worker, submit: (requestId: number) => void): Promise<ConsensusResponse> {
   return new Promise((resolve, reject) => {
     const requestId = worker.nextRequestId++;
     worker.waiters.set(requestId, { resolve, reject });
-    ask(requestId);
+    submit(requestId);
   });
 }
 
-function settle(worker: Worker, answer: RaftResponse): void {
-  const waiter = worker.waiters.get(answer.requestId);
-  assert(waiter, `Request ${answer.requestId} already has a response`);
-  worker.waiters.delete(answer.requestId);
-  switch (answer.type) {
+function settle(worker: Worker, response: RaftResponse): void {
+  const waiter = worker.waiters.get(response.requestId);
+  assert(waiter, `Request ${response.requestId} already has a response`);
+  worker.waiters.delete(response.requestId);
+  switch (response.type) {
     case "committed":
-      waiter.resolve({ type: "committed", index: answer.index });
+      waiter.resolve({ type: "committed", index: response.index });
       break;
     case "read-ready":
-      waiter.resolve({ type: "read-ready", index: answer.index });
+      waiter.resolve({ type: "read-ready", index: response.index });
       break;
     case "done":
       waiter.resolve({ type: "done" });
       break;
     case "refused":
-      waiter.reject(fromErrorBody(answer.refusal));
+      waiter.reject(fromErrorBody(response.refusal));
       break;
     default:
-      unreachable(answer);
+      unreachable(response);
   }
 }
 
@@ -466,26 +466,26 @@ function ownBytes(data: Uint8Array): Uint8Array {
   return data.byteLength === data.buffer.byteLength ? data : data.slice();
 }
 
-// ---- turns and ticks ----------------------------------------------------------------------------
+// ---- loop iterations and ticks ------------------------------------------------------------------
 
 function push(worker: Worker, input: HostInput): void {
   pushInput(worker.host, input);
-  scheduleTurn(worker);
+  scheduleIteration(worker);
 }
 
 /**
  * Schedules the next iteration of the Raft loop. It is deferred until the messages that have already arrived are
  * queued, so that they all share one fsync.
  */
-function scheduleTurn(worker: Worker): void {
-  if (worker.isTurnScheduled || worker.isStopped) return;
-  worker.isTurnScheduled = true;
+function scheduleIteration(worker: Worker): void {
+  if (worker.isIterationScheduled || worker.isStopped) return;
+  worker.isIterationScheduled = true;
   setImmediate(() => {
-    worker.isTurnScheduled = false;
+    worker.isIterationScheduled = false;
     if (worker.isStopped) return;
     runTurn(worker.host);
     planCommitNotice(worker);
-    if (hasWork(worker.host)) scheduleTurn(worker);
+    if (hasWork(worker.host)) scheduleIteration(worker);
   });
 }
 

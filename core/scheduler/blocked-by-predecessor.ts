@@ -10,31 +10,31 @@ import type { PlanInput } from "../store/plan.ts";
 import { observeCapacity } from "./reserved-capacity.ts";
 
 /** Caches the nodes' free capacity for the duration of one orchestrator run, because computing it takes O(tasks). */
-const rooms = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
+const capacityCache = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
 
 function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
-  const known = rooms.get(plan) ?? observeCapacity(plan.view, plan.nowMs);
-  rooms.set(plan, known);
-  return known;
+  const capacity = capacityCache.get(plan) ?? observeCapacity(plan.view, plan.nowMs);
+  capacityCache.set(plan, capacity);
+  return capacity;
 }
 
 /**
- * Reports whether the task `newcomer` could be scheduled if the task `old` stopped. Node capacities are cached per
- * `plan` object, so pass the same object throughout an orchestrator run.
+ * Reports whether `replacement` could be scheduled if `oldTask` stopped. Node capacities are cached per `plan` object,
+ * so pass the same object throughout an orchestrator run.
  */
-export function isBlockedByPredecessor(plan: PlanInput, newcomer: Task, old: Task): boolean {
+export function isBlockedByPredecessor(plan: PlanInput, replacement: Task, oldTask: Task): boolean {
   // Consider only tasks that the scheduler has already rejected.
-  if (newcomer.status.state !== "pending" || newcomer.status.err === undefined) return false;
+  if (replacement.status.state !== "pending" || replacement.status.err === undefined) return false;
   const infos = capacityByNode(plan);
-  const there = infos.get(old.nodeId ?? "");
-  if (!there || (newcomer.nodeId ?? old.nodeId) !== old.nodeId) return false;
-  const wish = requirementsOf(newcomer, plan.view);
-  const open = newcomer.nodeId === undefined ? [...infos.values()] : [there];
-  if (open.some((info) => !failedFilter(wish, info))) return false;
-  return failedFilter(wish, without(there, old)) === undefined;
+  const oldNode = infos.get(oldTask.nodeId ?? "");
+  if (!oldNode || (replacement.nodeId ?? oldTask.nodeId) !== oldTask.nodeId) return false;
+  const requirements = requirementsOf(replacement, plan.view);
+  const candidates = replacement.nodeId === undefined ? [...infos.values()] : [oldNode];
+  if (candidates.some((info) => !failedFilter(requirements, info))) return false;
+  return failedFilter(requirements, withoutTask(oldNode, oldTask)) === undefined;
 }
 
-function without(info: NodeInfo, task: Task): NodeInfo {
+function withoutTask(info: NodeInfo, task: Task): NodeInfo {
   const free = new Map(info.free);
   for (const [kind, amount] of reservationsOf(task.spec)) {
     free.set(kind, (free.get(kind) ?? 0) + amount);

@@ -1,4 +1,4 @@
-/** Messages for a stateful slot that cannot be scheduled on its pinned node. */
+/** Messages for a replica of a stateful service that cannot be scheduled on the node to which it is pinned. */
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
@@ -6,13 +6,13 @@ import type { Filter } from "../placement/filters.ts";
 
 /**
  * Returns a message that explains why a stateful task is pending and what to do. `failed` is the scheduler filter that
- * rejected the node to which the task's slot is pinned.
+ * rejected the task's pinned node.
  */
-export function explainPinnedNode(task: Task, home: NodeObject, failed: Filter): string {
-  const name = home.description?.Hostname || home.id;
+export function explainPinnedNode(task: Task, pinnedNode: NodeObject, failed: Filter): string {
+  const name = pinnedNode.description?.Hostname || pinnedNode.id;
   const { serviceName, slot } = task;
   const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;
-  return `slot ${slot} is pinned to node ${name}, which ${condition(task, home, failed)}, or ${move}`;
+  return `slot ${slot} is pinned to node ${name}, which ${describeProblem(task, pinnedNode, failed)}, or ${move}`;
 }
 
 /** Returns the command that moves a slot to another node. */
@@ -20,9 +20,9 @@ export function moveCommand(serviceName: string, slot: number): string {
   return `shoal slots move ${serviceName} ${slot} --node NODE`;
 }
 
-function condition(task: Task, home: NodeObject, failed: Filter): string {
-  const { status, spec } = home;
-  if (mayServe(home) && engineOutageOf(home))
+function describeProblem(task: Task, pinnedNode: NodeObject, failed: Filter): string {
+  const { status, spec } = pinnedNode;
+  if (mayServe(pinnedNode) && engineOutageOf(pinnedNode))
     return "has no working Docker Engine: start Docker there";
   if (status.state !== "ready") return `is ${status.state}: bring it back`;
   if (spec.Availability === "drain") return "is drained: activate it";

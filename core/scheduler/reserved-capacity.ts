@@ -3,10 +3,10 @@
  * while a slot has no scheduled task. Other tasks therefore cannot take it during a restart, an outage or a drain.
  *
  * 1. Only slots within the replica count have a reservation.
- * 2. A reservation covers CPU, memory, generic resources (as amounts) and host-mode ports. Anything that the slot's
- *    stopping task still occupies is subtracted.
- * 3. Slots that fit on the node reserve first. The other slots reserve what is left, so that they get the next capacity
- *    that becomes free. A slot reserves nothing if the node could never hold it.
+ * 2. A reservation covers CPU, memory, generic resources (as amounts) and host-mode ports. If the slot's old task is
+ *    still stopping, the resources that it uses are subtracted.
+ * 3. Slots that fit on the node get their reservations first. The other slots reserve the remaining capacity, so that
+ *    they get the next capacity that becomes free. A slot that is too large for the node reserves nothing.
  *
  * Reservations are not stored. The scheduler derives them from `Service.slots` and the tasks in every run.
  */
@@ -37,26 +37,26 @@ export function observeCapacity(
   isCounted: (task: Task) => boolean = () => true,
 ): Map<NodeId, NodeInfo> {
   const infos = observeNodes(view, nowMs, isCounted);
-  const waiting: [NodeInfo, Claim][] = [];
+  const unsatisfied: [NodeInfo, Claim][] = [];
   for (const service of view.services()) {
     if (!isStateful(service.spec)) continue;
     for (const claim of claimsOf(view, service, nowMs)) {
-      const info = infos.get(claim.homeId);
+      const info = infos.get(claim.pinnedNodeId);
       if (!info) continue;
       if (fits(claim, info.free) && !claim.hostPorts.some((port) => info.hostPorts.has(port))) {
-        keep(info, claim);
+        addReservation(info, claim);
       } else if (fits(claim, capacityOf(info.node))) {
-        waiting.push([info, claim]);
+        unsatisfied.push([info, claim]);
       }
     }
   }
-  for (const [info, claim] of waiting) {
+  for (const [info, claim] of unsatisfied) {
     const amounts = [...claim.amounts].map(([kind, amount]): [string, number] => [
       kind,
       Math.max(0, Math.min(amount, info.free.get(kind) ?? 0)),
     ]);
     const hostPorts = claim.hostPorts.filter((port) => !info.hostPorts.has(port));
-    keep(info, { ...claim, amounts: new Map(amounts), hostPorts });
+    addReservation(info, { ...claim, amounts: new Map(amounts), hostPorts });
   }
   return infos;
 }
@@ -70,17 +70,17 @@ export function releaseSlotReservation(
   task: Pick<Task, "serviceId" | "slot">,
 ): () => void {
   const key = reservationKey(task.serviceId, task.slot);
-  const room = info.slotReservations.get(key);
-  if (!room) return () => undefined;
+  const reservation = info.slotReservations.get(key);
+  if (!reservation) return () => undefined;
   info.slotReservations.delete(key);
-  for (const [kind, amount] of room.amounts) {
+  for (const [kind, amount] of reservation.amounts) {
     info.free.set(kind, (info.free.get(kind) ?? 0) + amount);
   }
-  for (const port of room.hostPorts) info.hostPorts.delete(port);
-  return () => keep(info, room);
+  for (const port of reservation.hostPorts) info.hostPorts.delete(port);
+  return () => addReservation(info, reservation);
 }
 
-type Claim = SlotReservation & { homeId: NodeId };
+type Claim = SlotReservation & { pinnedNodeId: NodeId };
 
 /** Returns the capacity that each of the service's pinned slots needs to reserve on its node. */
 function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
@@ -93,29 +93,29 @@ function claimsOf(view: ClusterView, service: Service, nowMs: UnixMs): Claim[] {
     if (others) others.push(task);
     else bySlot.set(task.slot, [task]);
   }
-  const wanted = desiredSlots(service, tasks);
-  return [...bySlot].flatMap(([slot, inSlot]) => {
-    const homeId = wanted.has(slot) ? pinnedNodeOf(view, service, slot, nowMs) : undefined;
-    if (homeId === undefined) return [];
-    const there = inSlot.filter((task) => task.nodeId === homeId && occupies(task));
+  const desired = desiredSlots(service, tasks);
+  return [...bySlot].flatMap(([slot, slotTasks]) => {
+    const pinnedNodeId = desired.has(slot) ? pinnedNodeOf(view, service, slot, nowMs) : undefined;
+    if (pinnedNodeId === undefined) return [];
+    const onPinnedNode = slotTasks.filter((task) => task.nodeId === pinnedNodeId && occupies(task));
     // No reservation is needed if the slot's current or next task is already on the node, because that task's resources
     // are already counted.
-    if (there.some(shouldRun)) return [];
-    const next = inSlot.findLast(
+    if (onPinnedNode.some(shouldRun)) return [];
+    const next = slotTasks.findLast(
       (task) => shouldRun(task) && !taskStateAtLeast(task.status.state, "assigned"),
     );
     const amounts = new Map(reservationsOf(next?.spec ?? service.spec.TaskTemplate));
-    for (const [kind, amount] of there.flatMap((task) => [...reservationsOf(task.spec)])) {
+    for (const [kind, amount] of onPinnedNode.flatMap((task) => [...reservationsOf(task.spec)])) {
       const rest = (amounts.get(kind) ?? 0) - amount;
       if (rest > 0) amounts.set(kind, rest);
       else amounts.delete(kind);
     }
-    const taken = new Set(there.flatMap(hostPortsOf));
+    const taken = new Set(onPinnedNode.flatMap(hostPortsOf));
     const ports = next?.ports ?? service.endpoint?.ports ?? [];
     const hostPorts = hostPortsOf({ ports }).filter((port) => !taken.has(port));
     if (amounts.size === 0 && hostPorts.length === 0) return [];
     const { Name: serviceName } = service.spec;
-    return [{ serviceId: service.id, serviceName, slot, homeId, amounts, hostPorts }];
+    return [{ serviceId: service.id, serviceName, slot, pinnedNodeId, amounts, hostPorts }];
   });
 }
 
@@ -127,12 +127,12 @@ function fits({ amounts }: Claim, free: Amounts): boolean {
   return [...amounts].every(([kind, amount]) => (free.get(kind) ?? 0) >= amount);
 }
 
-function keep(info: NodeInfo, room: SlotReservation): void {
-  info.slotReservations.set(reservationKey(room.serviceId, room.slot), room);
-  for (const [kind, amount] of room.amounts) {
+function addReservation(info: NodeInfo, reservation: SlotReservation): void {
+  info.slotReservations.set(reservationKey(reservation.serviceId, reservation.slot), reservation);
+  for (const [kind, amount] of reservation.amounts) {
     info.free.set(kind, (info.free.get(kind) ?? 0) - amount);
   }
-  for (const port of room.hostPorts) info.hostPorts.add(port);
+  for (const port of reservation.hostPorts) info.hostPorts.add(port);
 }
 
 function reservationKey(serviceId: string, slot: number): string {

@@ -47,34 +47,34 @@ export const planSchedule: Planner = (input) => {
     }
     const wait = waits.get(task.serviceId);
     if (wait !== undefined) {
-      refuse(draft, task, wait);
+      markUnschedulable(draft, task, wait);
       continue;
     }
     if (task.nodeId !== undefined) {
       confirmNode(draft, task, infos.get(task.nodeId));
       continue;
     }
-    const homeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
-    const home = homeId === undefined ? undefined : infos.get(homeId);
-    if (home) {
-      placeOnPinnedNode(draft, task, home);
+    const pinnedNodeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
+    const pinnedNode = pinnedNodeId === undefined ? undefined : infos.get(pinnedNodeId);
+    if (pinnedNode) {
+      placeOnPinnedNode(draft, task, pinnedNode);
       continue;
     }
     // With a per-node replica limit, the suitable nodes depend on which old task is being replaced, so include that
     // task in the grouping key.
-    const place = task.spec.Placement?.MaxReplicas ? `/${task.replaces ?? ""}` : "";
-    const key = `${failureKey(task.serviceId, task.specVersion)}${place}`;
+    const replacesSuffix = task.spec.Placement?.MaxReplicas ? `/${task.replaces ?? ""}` : "";
+    const key = `${failureKey(task.serviceId, task.specVersion)}${replacesSuffix}`;
     const group = groups.get(key);
     if (group) group.push(task);
     else groups.set(key, [task]);
   }
-  const all = [...infos.values()];
-  const refused = [...groups.values()].map((group) => placeGroup(draft, group, all));
+  const allNodes = [...infos.values()];
+  const unscheduled = [...groups.values()].map((group) => placeGroup(draft, group, allNodes));
   // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
-  for (const { wish, tasks } of refused) {
+  for (const { requirements, tasks } of unscheduled) {
     if (tasks.length === 0) continue;
-    const why = explain(countFailures(wish, all));
-    for (const task of tasks) refuse(draft, task, why);
+    const message = explain(countFailures(requirements, allNodes));
+    for (const task of tasks) markUnschedulable(draft, task, message);
   }
   return closeDraft(draft);
 };
@@ -83,19 +83,19 @@ function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): 
   const failed =
     info === undefined ? undefined : failedFilter(requirementsOf(task, draft.view), info);
   if (info === undefined || failed !== undefined) {
-    refuse(draft, task, explain(new Map(failed ? [[failed, 1]] : [])));
+    markUnschedulable(draft, task, explain(new Map(failed ? [[failed, 1]] : [])));
     return;
   }
   assign(draft, task, info, "scheduler confirmed task can run on preassigned node");
 }
 
-function placeOnPinnedNode(draft: PlanDraft, task: Task, home: NodeInfo): void {
-  const keepAgain = releaseSlotReservation(home, task);
-  const failed = failedFilter(requirementsOf(task, draft.view), home);
+function placeOnPinnedNode(draft: PlanDraft, task: Task, pinnedNode: NodeInfo): void {
+  const restoreReservation = releaseSlotReservation(pinnedNode, task);
+  const failed = failedFilter(requirementsOf(task, draft.view), pinnedNode);
   if (!failed)
-    return assign(draft, task, home, "scheduler assigned task to the slot's pinned node");
-  keepAgain();
-  refuse(draft, task, explainPinnedNode(task, home.node, failed));
+    return assign(draft, task, pinnedNode, "scheduler assigned task to the slot's pinned node");
+  restoreReservation();
+  markUnschedulable(draft, task, explainPinnedNode(task, pinnedNode.node, failed));
 }
 
 /** Schedules a group of equivalent tasks, and returns the ones that no node can take. */
@@ -103,9 +103,9 @@ function placeGroup(
   draft: PlanDraft,
   group: readonly [Task, ...Task[]],
   infos: readonly NodeInfo[],
-): { wish: TaskRequirements; tasks: Task[] } {
+): { requirements: TaskRequirements; tasks: Task[] } {
   const [first] = group;
-  const wish = requirementsOf(first, draft.view);
+  const requirements = requirementsOf(first, draft.view);
   const key = failureKey(first.serviceId, first.specVersion);
   const descriptors = (first.spec.Placement?.Preferences ?? []).map(
     (preference) => preference.Spread.SpreadDescriptor,
@@ -113,35 +113,38 @@ function placeGroup(
   const tree = buildTree(
     descriptors,
     infos.map((info) => ({
-      candidate: candidateOf(info, wish, key),
-      isSuitable: !failedFilter(wish, info),
+      candidate: candidateOf(info, requirements, key),
+      isSuitable: !failedFilter(requirements, info),
     })),
   );
-  const refused: Task[] = [];
+  const unscheduled: Task[] = [];
   for (const task of group) {
     const chosen = choose(tree);
     if (chosen === undefined) {
-      refused.push(task);
+      unscheduled.push(task);
       continue;
     }
     assign(draft, task, chosen.info, "scheduler assigned task to node");
-    place(tree, descriptors, chosen, failedFilter(wish, chosen.info) === undefined);
+    place(tree, descriptors, chosen, failedFilter(requirements, chosen.info) === undefined);
   }
-  return { wish, tasks: refused };
+  return { requirements, tasks: unscheduled };
 }
 
-function candidateOf(info: NodeInfo, wish: TaskRequirements, key: string): Candidate {
+function candidateOf(info: NodeInfo, requirements: TaskRequirements, key: string): Candidate {
   return {
     info,
     failureCount: info.failures.get(key) ?? 0,
-    serviceCount: info.countByService.get(wish.serviceId) ?? 0,
+    serviceCount: info.countByService.get(requirements.serviceId) ?? 0,
   };
 }
 
-function countFailures(wish: TaskRequirements, infos: readonly NodeInfo[]): Map<Filter, number> {
+function countFailures(
+  requirements: TaskRequirements,
+  infos: readonly NodeInfo[],
+): Map<Filter, number> {
   const counts = new Map<Filter, number>();
   for (const info of infos) {
-    const filter = failedFilter(wish, info);
+    const filter = failedFilter(requirements, info);
     if (filter) counts.set(filter, (counts.get(filter) ?? 0) + 1);
   }
   return counts;
@@ -149,16 +152,16 @@ function countFailures(wish: TaskRequirements, infos: readonly NodeInfo[]): Map<
 
 function assign(draft: PlanDraft, task: Task, info: NodeInfo, message: string): void {
   const genericResources = takeGenericResources(info, task);
-  const given = genericResources.length > 0 ? { genericResources } : {};
-  occupy(draft.view, info, { ...task, ...given });
+  const resourceField = genericResources.length > 0 ? { genericResources } : {};
+  occupy(draft.view, info, { ...task, ...resourceField });
   updateTask(draft, task, {
     nodeId: info.node.id,
-    ...given,
+    ...resourceField,
     status: { state: "assigned", atMs: draft.nowMs, message },
   });
 }
 
-function refuse(draft: PlanDraft, task: Task, err: string): void {
+function markUnschedulable(draft: PlanDraft, task: Task, err: string): void {
   draft.reasons.push({ objectId: task.id, message: err });
   if (task.status.err === err) return;
   updateTask(draft, task, {

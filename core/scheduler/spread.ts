@@ -49,7 +49,8 @@ export function buildTree(
     leaves.add(leaf);
   }
   for (const { candidates } of leaves) {
-    for (let at = candidates.length >> 1; at >= 0; at -= 1) sink(candidates, at);
+    for (let position = candidates.length >> 1; position >= 0; position -= 1)
+      siftDown(candidates, position);
   }
   return root;
 }
@@ -91,21 +92,21 @@ export function place(
     const last = candidates.pop();
     if (last && last !== candidate) candidates[0] = last;
   }
-  sink(candidates, 0);
+  siftDown(candidates, 0);
 }
 
-/** Sifts the candidate at index `place` down the heap. */
-function sink(heap: Candidate[], place: number): void {
-  const sinking = heap[place];
-  let at = place;
-  while (sinking) {
-    const [left, right] = [heap[2 * at + 1], heap[2 * at + 2]];
+/** Sifts the candidate at index `start` down the heap. */
+function siftDown(heap: Candidate[], start: number): void {
+  const moving = heap[start];
+  let position = start;
+  while (moving) {
+    const [left, right] = [heap[2 * position + 1], heap[2 * position + 2]];
     const isRight = left && right && compareCandidates(right, left) < 0;
     const better = isRight ? right : left;
-    if (!better || compareCandidates(sinking, better) < 0) break;
-    heap[at] = better;
-    at = 2 * at + (isRight ? 2 : 1);
-    heap[at] = sinking;
+    if (!better || compareCandidates(moving, better) < 0) break;
+    heap[position] = better;
+    position = 2 * position + (isRight ? 2 : 1);
+    heap[position] = moving;
   }
 }
 

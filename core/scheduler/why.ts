@@ -1,8 +1,9 @@
 /**
- * Explains why a task cannot be scheduled (`shoal why`). The scheduler stops at a node's first failed filter; this
+ * Explains why a task cannot be scheduled (`shoal why`). The scheduler stops at a node's first failed filter. This
  * module reports every failed filter on every node, with the values involved and a suggested fix.
  *
- * A verdict reflects the current state, and a suggested fix may make space for this task only.
+ * The explanation is based on the current state. A suggested fix may free enough capacity for this task only, and not
+ * for other pending tasks.
  */
 import { unreachable } from "../assert.ts";
 import { whyCannotEncrypt } from "../encryption/mesh-keys.ts";
@@ -50,23 +51,23 @@ export type NodeVerdict = {
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
-  const homeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
-  const boundId = task.nodeId ?? homeId;
+  const pinnedNodeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
+  const boundId = task.nodeId ?? pinnedNodeId;
   const infos = [...observeCapacity(view, nowMs).values()];
-  const verdicts = judge(
+  const verdicts = evaluateNodes(
     view,
     task,
     boundId === undefined ? infos : infos.filter(({ node }) => node.id === boundId),
   );
   for (const { nodeId, reasons } of verdicts) {
-    if (reasons.length > 0 && nodeId === homeId) reasons.unshift(pinnedNodeReason(task));
+    if (reasons.length > 0 && nodeId === pinnedNodeId) reasons.unshift(pinnedNodeReason(task));
   }
-  return nearestFirst(verdicts);
+  return sortByEffort(verdicts);
 }
 
 /**
- * Returns, for each node, whether a stateful slot could move there and why. The resources that the slot's current tasks
- * use are counted as free.
+ * Checks for each node whether a stateful slot (replica) could move there, and gives the reasons if not. The resources
+ * of the slot's current tasks are counted as free.
  */
 export function moveVerdicts(
   view: ClusterView,
@@ -76,7 +77,9 @@ export function moveVerdicts(
 ): NodeVerdict[] {
   const isOther = (task: Task) => task.serviceId !== service.id || task.slot !== slot;
   const infos = observeCapacity(view, nowMs, isOther).values();
-  return nearestFirst(judge(view, hypotheticalTask(view, service, slot, nowMs), [...infos]));
+  return sortByEffort(
+    evaluateNodes(view, hypotheticalTask(view, service, slot, nowMs), [...infos]),
+  );
 }
 
 /** Builds a hypothetical next task for the slot, to test where it could be scheduled. */
@@ -110,18 +113,18 @@ export function hypotheticalTask(
   };
 }
 
-function judge(view: ClusterView, task: Task, infos: readonly NodeInfo[]): NodeVerdict[] {
-  const wish = requirementsOf(task, view);
+function evaluateNodes(view: ClusterView, task: Task, infos: readonly NodeInfo[]): NodeVerdict[] {
+  const requirements = requirementsOf(task, view);
   return infos.map((info) => {
     releaseSlotReservation(info, task);
-    const reasons = FILTERS.filter((filter) => !filter.check(wish, info)).flatMap((filter) =>
-      reasonsOf(filter.name, { view, task, wish, info }),
+    const reasons = FILTERS.filter((filter) => !filter.check(requirements, info)).flatMap(
+      (filter) => reasonsOf(filter.name, { view, task, requirements, info }),
     );
     return { nodeId: info.node.id, hostname: nameOf(info.node), reasons };
   });
 }
 
-function nearestFirst(verdicts: NodeVerdict[]): NodeVerdict[] {
+function sortByEffort(verdicts: NodeVerdict[]): NodeVerdict[] {
   return verdicts.sort(
     (a, b) =>
       costOf(a) - costOf(b) ||
@@ -144,16 +147,16 @@ function pinnedNodeReason({ serviceName, slot }: Task): NodeReason {
  */
 function costOf(verdict: NodeVerdict): number {
   let cost = 0;
-  for (const { filter } of verdict.reasons) cost += FAR.has(filter) ? 10 : 1;
+  for (const { filter } of verdict.reasons) cost += HARD_TO_FIX.has(filter) ? 10 : 1;
   return cost;
 }
 /** The filters whose failures are hard for a user to fix. */
-const FAR: ReadonlySet<string> = new Set(["ready", "platform", "plugin", "encryption"]);
+const HARD_TO_FIX: ReadonlySet<string> = new Set(["ready", "platform", "plugin", "encryption"]);
 
-type Situation = { view: ClusterView; task: Task; wish: TaskRequirements; info: NodeInfo };
+type Situation = { view: ClusterView; task: Task; requirements: TaskRequirements; info: NodeInfo };
 
 function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
-  const { wish, info } = situation;
+  const { requirements, info } = situation;
   const { node } = info;
   const filter = name;
   const host = nameOf(node);
@@ -161,22 +164,25 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
     case "ready":
       return [{ filter, ...notReady(node) }];
     case "resources":
-      return lacking(wish, info).map(({ kind, wanted, free, all }) => ({
+      return missingResources(requirements, info).map(({ kind, required, free, total }) => ({
         filter,
-        text: `${kindName(kind)}: ${amount(kind, wanted)} reserved by the task, ${amount(kind, free)} free of ${amount(kind, all)}${keptPart(kind, info)}`,
+        text: `${kindName(kind)}: ${amount(kind, required)} reserved by the task, ${amount(kind, free)} free of ${amount(kind, total)}${describeReservations(kind, info)}`,
         fix:
-          all < wanted
-            ? `reserve ${amount(kind, all)} or less (${reserveFlag(kind)}), or add a larger node`
+          total < required
+            ? `reserve ${amount(kind, total)} or less (${reserveFlag(kind)}), or add a larger node`
             : `reserve ${amount(kind, Math.max(0, free))} or less (${reserveFlag(kind)}), or move other services off ${host}`,
       }));
     case "plugin": {
-      const has = node.description?.Engine.Plugins ?? [];
-      return wish.plugins
-        .filter((one) => !has.some((other) => other.Type === one.type && other.Name === one.name))
-        .map((one) => ({
+      const installed = node.description?.Engine.Plugins ?? [];
+      return requirements.plugins
+        .filter(
+          (item) =>
+            !installed.some((other) => other.Type === item.type && other.Name === item.name),
+        )
+        .map((item) => ({
           filter,
-          text: `the node's Docker Engine has no ${one.type.toLowerCase()} plugin ${one.name}`,
-          fix: `run docker plugin install ${one.name} on ${host}`,
+          text: `the node's Docker Engine has no ${item.type.toLowerCase()} plugin ${item.name}`,
+          fix: `run docker plugin install ${item.name} on ${host}`,
         }));
     }
     case "encryption":
@@ -188,25 +194,27 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
         },
       ];
     case "constraint":
-      if (wish.constraints === undefined) {
+      if (requirements.constraints === undefined) {
         return [{ filter, text: "a constraint is invalid", fix: "correct the constraints" }];
       }
-      return wish.constraints
-        .filter((one) => !satisfiesAll([one], node))
-        .map((one) => ({ filter, ...constraintReason(one, node) }));
+      return requirements.constraints
+        .filter((item) => !satisfiesAll([item], node))
+        .map((item) => ({ filter, ...constraintReason(item, node) }));
     case "platform": {
       const { Architecture = "?", OS = "?" } = node.description?.Platform ?? {};
-      const wanted = wish.platforms.map((one) => `${one.OS || "any"}/${one.Architecture || "any"}`);
+      const required = requirements.platforms.map(
+        (item) => `${item.OS || "any"}/${item.Architecture || "any"}`,
+      );
       return [
         {
           filter,
-          text: `the node's platform is ${OS}/${Architecture}, but the image supports only ${wanted.join(", ")}`,
+          text: `the node's platform is ${OS}/${Architecture}, but the image supports only ${required.join(", ")}`,
           fix: "use an image that supports the node's platform, or pass --no-resolve-image if this image already does",
         },
       ];
     }
     case "host-port":
-      return wish.hostPorts
+      return requirements.hostPorts
         .filter((port) => info.hostPorts.has(port))
         .map((port) => {
           const [protocol, number] = port.split("/");
@@ -220,8 +228,8 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       return [
         {
           filter,
-          text: `the node already has ${countOtherReplicas(wish, info)} of the service's tasks, and the limit per node is ${wish.maxReplicas}`,
-          fix: `raise --replicas-max-per-node above ${wish.maxReplicas}, or add a node`,
+          text: `the node already has ${countOtherReplicas(requirements, info)} of the service's tasks, and the limit per node is ${requirements.maxReplicas}`,
+          fix: `raise --replicas-max-per-node above ${requirements.maxReplicas}, or add a node`,
         },
       ];
     default:
@@ -263,32 +271,32 @@ function notReady(node: NodeObject): Pick<NodeReason, "text" | "fix"> {
   }
 }
 
-function lacking(wish: TaskRequirements, info: NodeInfo) {
-  const all = capacityOf(info.node);
-  return [...wish.reservations]
-    .map(([kind, wanted]) => ({
+function missingResources(requirements: TaskRequirements, info: NodeInfo) {
+  const total = capacityOf(info.node);
+  return [...requirements.reservations]
+    .map(([kind, required]) => ({
       kind,
-      wanted,
+      required,
       free: info.free.get(kind) ?? 0,
-      all: all.get(kind) ?? 0,
+      total: total.get(kind) ?? 0,
     }))
-    .filter(({ wanted, free }) => free < wanted);
+    .filter(({ required, free }) => free < required);
 }
 
 function constraintReason(constraint: Constraint, node: NodeObject) {
   const { key, operator, value } = constraint;
   const host = nameOf(node);
   const lowerKey = key.toLowerCase();
-  const found =
+  const actual =
     lowerKey === "node.ip" ? node.status.addr : attributeOf(node, key, key.toLowerCase());
   const text = `${key}${operator}${value}: ${
-    found === undefined
+    actual === undefined
       ? "there is no such attribute"
-      : found === ""
+      : actual === ""
         ? "it has none"
-        : `it has ${found}`
+        : `it has ${actual}`
   }`;
-  if (found === undefined) return { text, fix: `correct ${key}` };
+  if (actual === undefined) return { text, fix: `correct ${key}` };
   if (lowerKey.startsWith("node.labels.")) {
     const label = key.slice("node.labels.".length);
     const change = operator === "==" ? `--label-add ${label}=${value}` : `--label-rm ${label}`;
@@ -302,16 +310,18 @@ function constraintReason(constraint: Constraint, node: NodeObject) {
 }
 
 /** The maximum number of slots named in a message about reserved capacity. */
-const KEPT_NAMES_MAX = 3;
+const SLOT_NAMES_MAX = 3;
 
 /** Returns a message suffix that describes how much of the node's capacity is reserved for stateful replicas. */
-function keptPart(kind: string, { slotReservations: kept }: NodeInfo): string {
-  const rooms = [...kept.values()].filter(({ amounts }) => (amounts.get(kind) ?? 0) > 0);
-  if (rooms.length === 0) return "";
+function describeReservations(kind: string, { slotReservations }: NodeInfo): string {
+  const reservations = [...slotReservations.values()].filter(
+    ({ amounts }) => (amounts.get(kind) ?? 0) > 0,
+  );
+  if (reservations.length === 0) return "";
   let sum = 0;
-  for (const { amounts } of rooms) sum += amounts.get(kind) ?? 0;
-  const names = rooms.slice(0, KEPT_NAMES_MAX).map(slotName);
-  if (rooms.length > names.length) names.push("others");
+  for (const { amounts } of reservations) sum += amounts.get(kind) ?? 0;
+  const names = reservations.slice(0, SLOT_NAMES_MAX).map(slotName);
+  if (reservations.length > names.length) names.push("others");
   return `, ${amount(kind, sum)} reserved for ${names.join(", ")}`;
 }
 
@@ -320,10 +330,10 @@ function slotName({ serviceName, slot }: SlotReservation): string {
 }
 
 function holderOf({ view, info, task }: Situation, port: string): string {
-  const room = [...info.slotReservations.values()].find(({ hostPorts }) =>
+  const reservation = [...info.slotReservations.values()].find(({ hostPorts }) =>
     hostPorts.includes(port),
   );
-  if (room) return slotName(room);
+  if (reservation) return slotName(reservation);
   const holder = view
     .tasksByNode(info.node.id)
     .find(

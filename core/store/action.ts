@@ -52,8 +52,8 @@ export type UpdateAction = {
     /** Top-level optional fields to remove. */
     unset?: string[];
     /**
-     * If true, a service's specVersion stays unchanged although `spec` is set. It is used when the spec has only been
-     * re-encrypted.
+     * If true, setting `spec` does not change the service's `specVersion`. This is used when the spec's sensitive
+     * fields have only been encrypted with a new key.
      */
     isSameSpec?: true;
   };

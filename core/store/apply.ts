@@ -68,14 +68,21 @@ const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
   attachment: ["nodeId", "networkId", "address", "name", "aliases"],
   stack: ["spec", "revisions"],
 };
-const OWN_FIELDS: ReadonlySet<string> = new Set(["id", "version", "createdAtMs", "updatedAtMs"]);
+const METADATA_FIELDS: ReadonlySet<string> = new Set([
+  "id",
+  "version",
+  "createdAtMs",
+  "updatedAtMs",
+]);
 
 export type ApplyResult = { outcome: Outcome; changes: Change[] };
 
 /**
- * Applies a committed entry and advances the index. An empty entry only advances the index. An entry that raises the
- * cluster's feature level above `ownLevel` is not applied, and `neededLevel` is returned instead. The caller must then
- * stop, because this binary is too old to compute the same state as the other managers.
+ * Applies a committed Raft entry and advances the applied index. An empty entry only advances the index.
+ *
+ * An entry may raise the cluster's feature level above the level that this binary supports (`ownLevel`). Such an entry
+ * is not applied, and `neededLevel` is returned instead. The caller must then stop, because this binary is too old to
+ * compute the same state as the other managers.
  */
 export function applyEntry(
   rows: RowStore,
@@ -151,8 +158,8 @@ function levelOf(proposal: Proposal): number {
   // The actions are not validated yet. applyAction rejects malformed ones later.
   for (const action of proposal.actions as (ClusterAction | null)[]) {
     if (action?.table !== "cluster") continue;
-    const { level: asked } = action.object ?? action.set ?? {};
-    if (typeof asked === "number") level = Math.max(level, asked);
+    const { level: requested } = action.object ?? action.set ?? {};
+    if (typeof requested === "number") level = Math.max(level, requested);
   }
   return level;
 }
@@ -183,8 +190,8 @@ function applyAction(rows: RowStore, action: StoreAction, context: Context): Ref
     }
   } catch (error) {
     // A failed assertion is a bug and must crash the thread. Any other error means that the object is malformed.
-    // Rejecting the action is safe, because every manager hits the same error before changing any state (see
-    // RowStore.put).
+    // Rejecting the action keeps the managers consistent, because each of them gets the same error before it changes
+    // any state (see RowStore.put).
     if (error instanceof AssertionError) throw error;
     return invalid(`Cannot read the action's object: ${String(error)}`);
   }
@@ -229,11 +236,12 @@ function applyUpdate(rows: RowStore, action: UpdateAction, context: Context): Re
   if (!before) return notFound(table, id);
   const conflict = refuseVersion(before.version, action.ifVersion);
   if (conflict) return conflict;
-  const foreign = Object.keys(set).find((field) => OWN_FIELDS.has(field));
-  if (foreign !== undefined) return invalid(`Cannot set field "${foreign}" of ${table} ${id}`);
+  const reservedField = Object.keys(set).find((field) => METADATA_FIELDS.has(field));
+  if (reservedField !== undefined)
+    return invalid(`Cannot set field "${reservedField}" of ${table} ${id}`);
   const next: Record<string, unknown> = { ...before, ...set };
   for (const field of action.unset ?? []) {
-    if (OWN_FIELDS.has(field) || REQUIRED_FIELDS[table].includes(field)) {
+    if (METADATA_FIELDS.has(field) || REQUIRED_FIELDS[table].includes(field)) {
       return invalid(`Cannot unset field "${field}" of ${table} ${id}`);
     }
     delete next[field];
@@ -317,9 +325,9 @@ function change(
   object: Tables[TableName],
   { index, by }: Context,
 ): Change {
-  const whose = by === undefined ? {} : { by };
+  const author = by === undefined ? {} : { by };
   // The cast is safe: every caller passes an object that belongs to `table`.
-  return { index, kind, table, id: object.id, object, ...whose } as Change;
+  return { index, kind, table, id: object.id, object, ...author } as Change;
 }
 
 function refused(index: RaftIndex, refusal: Refusal): Outcome {

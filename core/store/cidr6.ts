@@ -40,17 +40,17 @@ function withoutIpv4Tail(text: string): string | undefined {
 /** Formats an address canonically: in lower case, with `::` for the longest run of zero groups (RFC 5952). */
 export function formatAddress6(value: bigint): string {
   const groups: number[] = [];
-  for (let place = 0; place < GROUPS; place += 1) {
-    groups.unshift(Number((value >> BigInt(16 * place)) & 0xffffn));
+  for (let position = 0; position < GROUPS; position += 1) {
+    groups.unshift(Number((value >> BigInt(16 * position)) & 0xffffn));
   }
   const best = { start: 0, length: 1 };
   let start = 0;
-  for (let place = 0; place <= GROUPS; place += 1) {
-    if (groups[place] === 0) continue;
-    if (place - start > best.length) Object.assign(best, { start, length: place - start });
-    start = place + 1;
+  for (let position = 0; position <= GROUPS; position += 1) {
+    if (groups[position] === 0) continue;
+    if (position - start > best.length) Object.assign(best, { start, length: position - start });
+    start = position + 1;
   }
-  const text = (some: number[]) => some.map((group) => group.toString(16)).join(":");
+  const text = (subset: number[]) => subset.map((group) => group.toString(16)).join(":");
   if (best.length < 2) return text(groups);
   return `${text(groups.slice(0, best.start))}::${text(groups.slice(best.start + best.length))}`;
 }
@@ -68,8 +68,8 @@ export function parseCidr6(text: string): AddressRange6 | undefined {
 }
 
 /** Reports whether both strings are IPv6 CIDR blocks that share an address. */
-export function cidrs6Overlap(one: string, other: string): boolean {
-  const a = parseCidr6(one);
-  const b = parseCidr6(other);
+export function cidrs6Overlap(left: string, right: string): boolean {
+  const a = parseCidr6(left);
+  const b = parseCidr6(right);
   return a !== undefined && b !== undefined && a.first <= b.last && b.first <= a.last;
 }

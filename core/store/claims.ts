@@ -1,7 +1,7 @@
 /**
- * Lists the unique values that an object claims (names, ports, addresses) and the objects that it references. Every
- * uniqueness rule is a claim and every "in use" rule is a reference, so `apply` can check both with two generic indexes
- * instead of scanning tables.
+ * Lists each object's claims and references. A claim is a value that must be unique, such as a name, a port or an
+ * address. A reference points to another object that this object uses. The store keeps an index of each, so it can
+ * check for conflicts and for objects in use without scanning tables.
  *
  * 1. A value that one object claims exclusively cannot be claimed by another object, not even as a shared claim.
  * 2. A network, secret or config must exist when a reference to it is created, and cannot be removed while referenced.
@@ -26,8 +26,8 @@ export type Claims = { exclusive: string[]; shared: string[] };
  */
 export function holdsAddresses(task: Pick<Task, "desiredState" | "status">): boolean {
   if (isTaskDead(task.status.state)) return false;
-  const isGivenUp = TASK_STATE_ORDER[task.desiredState] >= TASK_STATE_ORDER.shutdown;
-  return !(isGivenUp && TASK_STATE_ORDER[task.status.state] < TASK_STATE_ORDER.assigned);
+  const isShuttingDown = TASK_STATE_ORDER[task.desiredState] >= TASK_STATE_ORDER.shutdown;
+  return !(isShuttingDown && TASK_STATE_ORDER[task.status.state] < TASK_STATE_ORDER.assigned);
 }
 
 /** Returns the claim for a name. Names are case-insensitive, as in SwarmKit's stores and in DNS. */
@@ -36,9 +36,14 @@ export function nameClaim(table: TableName, name: string): string {
 }
 
 /**
- * Returns the unique values that the object uses (its "claims"). The kinds are `name` (table, name), `port` (protocol,
- * published port; shared in host mode), `address` (network, address), `attached` (network, node), `vni`, `ingress`,
- * `node-index`, `mesh-address` and `cluster`.
+ * Returns the values that the object uses and that must be unique (its "claims"). Each is a string that starts with its
+ * kind:
+ * - `name/<table>/<name>`
+ * - `port/<protocol>/<published port>`, which several services may share in host mode
+ * - `address/<network>/<address>`
+ * - `attached/<network>/<node>`
+ * - `vni/…`, `node-index/…` and `mesh-address/…`
+ * - `ingress` and `cluster`, because there may be only one ingress network and one cluster object
  */
 export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Claims {
   // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
@@ -120,17 +125,17 @@ export function referencesOf<T extends TableName>(table: T, object: Tables[T]): 
     ];
   }
   if (row.table === "attachment") return [`network/${row.object.networkId}`];
-  // A task that is shutting down does not block the removal of its network, because `stack rm` removes both at once.
-  // The task's addresses stay reserved, so allocator/ipam.ts does not allocate a subnet that contains them. Source:
-  // SwarmKit controlapi/network.go.
-  if (row.table === "task" && holdsAddresses(row.object) && isWanted(row.object)) {
+  // A task that is shutting down does not block the removal of its network, because `stack rm` removes both at once (as
+  // in SwarmKit controlapi/network.go). The task's addresses stay reserved, so no new subnet will contain them
+  // (allocator/ipam.ts).
+  if (row.table === "task" && holdsAddresses(row.object) && shouldRun(row.object)) {
     const networks = (row.object.networks ?? []).map((network) => `network/${network.networkId}`);
     return [...new Set(networks)];
   }
   return [];
 }
 
-function isWanted(task: Task): boolean {
+function shouldRun(task: Task): boolean {
   return TASK_STATE_ORDER[task.desiredState] < TASK_STATE_ORDER.shutdown;
 }
 

@@ -14,7 +14,7 @@ import type { Draft, StoreAction } from "./action.ts";
 
 const ACTIONS_PER_PROPOSAL_MAX = 200;
 /** The size limit for a proposal that contains several actions. */
-const SHARED_BYTES_MAX = 1024 * 1024;
+const BATCH_BYTES_MAX = 1024 * 1024;
 const PROPOSALS_MAX = 64;
 /**
  * The maximum total size of the Raft proposals from one run of the leader's control loops. It is half of Raft's
@@ -22,12 +22,12 @@ const PROPOSALS_MAX = 64;
  */
 const PLAN_BYTES_MAX = 16 * 1024 * 1024;
 /** An action of about this many characters or more counts as large. */
-const BIG_LENGTH = 64 * 1024;
+const LARGE_ACTION_LENGTH = 64 * 1024;
 /**
- * The maximum number of large actions proposed at a time. This many of the PROPOSALS_MAX proposals are reserved for
- * them.
+ * The maximum number of large actions that are proposed at a time. Each gets its own proposal, which counts towards
+ * PROPOSALS_MAX.
  */
-const BIG_MAX = 8;
+const LARGE_ACTIONS_MAX = 8;
 const IMAGE_LENGTH_MAX = 1_024;
 
 export type SplitPlan = {
@@ -45,38 +45,38 @@ export function splitPlan(
   atMs: number,
   random: Random,
 ): SplitPlan {
-  const cut: SplitPlan = { proposals: [], oversized: [] };
+  const result: SplitPlan = { proposals: [], oversized: [] };
   const small: StoreAction[] = [];
-  const big: StoreAction[] = [];
+  const large: StoreAction[] = [];
   for (const action of actions) {
     if (small.length >= ACTIONS_PER_PROPOSAL_MAX * PROPOSALS_MAX) break;
-    if (!isBig(action)) small.push(action);
-    else if (big.length < BIG_MAX) big.push(action);
+    if (!isLarge(action)) small.push(action);
+    else if (large.length < LARGE_ACTIONS_MAX) large.push(action);
   }
-  const encode = (part: StoreAction[]) => {
+  const encode = (batch: StoreAction[]) => {
     const id = newId(random);
-    return { id, data: encodeProposal({ id, atMs, mode: "each", actions: part }) };
+    return { id, data: encodeProposal({ id, atMs, mode: "each", actions: batch }) };
   };
   let bytes = 0;
   const take = (proposal: SplitPlan["proposals"][number]) => {
     bytes += proposal.data.length;
-    cut.proposals.push(proposal);
+    result.proposals.push(proposal);
   };
 
-  const smallMax = PROPOSALS_MAX - big.length;
+  const smallMax = PROPOSALS_MAX - large.length;
   let position = 0;
   let count = ACTIONS_PER_PROPOSAL_MAX;
-  while (position < small.length && cut.proposals.length < smallMax && bytes < PLAN_BYTES_MAX) {
-    const part = small.slice(position, position + count);
-    const proposal = encode(part);
-    if (proposal.data.length > SHARED_BYTES_MAX && part.length > 1) {
-      count = Math.ceil(part.length / 2);
+  while (position < small.length && result.proposals.length < smallMax && bytes < PLAN_BYTES_MAX) {
+    const batch = small.slice(position, position + count);
+    const proposal = encode(batch);
+    if (proposal.data.length > BATCH_BYTES_MAX && batch.length > 1) {
+      count = Math.ceil(batch.length / 2);
       continue;
     }
     take(proposal);
-    position += part.length;
+    position += batch.length;
   }
-  for (const action of big) {
+  for (const action of large) {
     if (bytes >= PLAN_BYTES_MAX) break;
     const proposal = encode([action]);
     const size = proposal.data.length;
@@ -84,12 +84,12 @@ export function splitPlan(
       take(proposal);
       continue;
     }
-    cut.oversized.push({ what: nameOf(action), bytes: size });
+    result.oversized.push({ what: nameOf(action), bytes: size });
     if (action.type !== "create" || action.table !== "task") continue;
     const err = `Cannot store the task: its size of ${size} bytes exceeds the limit of ${PROPOSAL_BYTES_MAX}; make the service's spec smaller, for example by moving data into configs`;
     take(encode([{ type: "create", table: "task", object: rejectedTask(action.object, err) }]));
   }
-  return cut;
+  return result;
 }
 
 /** Returns a rejected copy of the task, with its spec and labels stripped. */
@@ -108,18 +108,18 @@ function nameOf(action: StoreAction): string {
   return `${action.table} ${action.type === "create" ? action.object.id : action.id}`;
 }
 
-/** Estimates whether the value exceeds BIG_LENGTH, stopping as soon as it does. */
-function isBig(value: unknown): boolean {
-  let left = BIG_LENGTH;
-  const weigh = (one: unknown): void => {
-    if (typeof one === "string") left -= one.length;
-    if (typeof one !== "object" || one === null) return;
-    for (const [key, field] of Object.entries(one)) {
-      left -= key.length + 1;
-      if (left > 0) weigh(field);
-      if (left <= 0) return;
+/** Estimates whether the value exceeds LARGE_ACTION_LENGTH, stopping as soon as it does. */
+function isLarge(value: unknown): boolean {
+  let remaining = LARGE_ACTION_LENGTH;
+  const measure = (item: unknown): void => {
+    if (typeof item === "string") remaining -= item.length;
+    if (typeof item !== "object" || item === null) return;
+    for (const [key, field] of Object.entries(item)) {
+      remaining -= key.length + 1;
+      if (remaining > 0) measure(field);
+      if (remaining <= 0) return;
     }
   };
-  weigh(value);
-  return left <= 0;
+  measure(value);
+  return remaining <= 0;
 }

@@ -25,15 +25,14 @@ declare const SHOAL_LEVEL: number | undefined;
 /** The highest feature level that this binary supports. */
 export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
 /**
- * The lowest feature level at which a node receives cluster-wide data (peers, networks, services, endpoints) as
- * separate incremental updates. See core/dispatcher/shared-table.ts.
+ * From this feature level on, a node receives cluster-wide data (peers, networks, services, endpoints) as incremental
+ * updates, separately from its own tasks. See core/dispatcher/shared-table.ts.
  */
 export const SHARED_UPDATES_LEVEL = 2;
 /** From this feature level on, a peer accepts large RPC messages in chunks. */
 export const CHUNKED_MESSAGES_LEVEL = 2;
 /**
- * From this cluster feature level on, every manager supports pulling a replacement task's image while the old task
- * keeps running.
+ * From this cluster feature level on, a rolling update can pull the new task's image while the old task keeps running.
  */
 export const PREPARED_UPDATES_LEVEL = 2;
 /**
@@ -84,9 +83,9 @@ export function oldManagers(view: Pick<ClusterView, "nodes">, level: number): st
  * @throws {ClusterError} with code `failed-precondition` if it is not. The message names the managers that need an
  * upgrade.
  */
-export function requireLevel(view: ClusterView, level: number, what: string): void {
-  const known = clusterLevel(view);
-  if (known >= level) return;
+export function requireLevel(view: ClusterView, level: number, feature: string): void {
+  const currentLevel = clusterLevel(view);
+  if (currentLevel >= level) return;
   const old = oldManagers(view, level);
   const hint =
     old.length > 0
@@ -94,6 +93,6 @@ export function requireLevel(view: ClusterView, level: number, what: string): vo
       : "all managers are up to date, and the level will rise automatically within a minute";
   throw new ClusterError(
     "failed-precondition",
-    `Cannot use ${what} yet, because the cluster has not enabled this feature (it needs feature level ${level}, the cluster has level ${known}): ${hint}`,
+    `Cannot use ${feature} yet, because the cluster has not enabled this feature (it needs feature level ${level}, the cluster has level ${currentLevel}): ${hint}`,
   );
 }

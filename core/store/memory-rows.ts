@@ -108,28 +108,28 @@ export function createMemoryRows(): MemoryRows {
     },
     cluster: () => table("cluster").sorted.list[0],
     node: (id) => table("node").byId.get(id),
-    nodes: () => handOut(table("node").sorted),
+    nodes: () => readList(table("node").sorted),
     network: (id) => table("network").byId.get(id),
     networkByName: (name) => byName("network", name),
-    networks: () => handOut(table("network").sorted),
+    networks: () => readList(table("network").sorted),
     service: (id) => table("service").byId.get(id),
     serviceByName: (name) => byName("service", name),
-    services: () => handOut(table("service").sorted),
+    services: () => readList(table("service").sorted),
     task: (id) => table("task").byId.get(id),
-    tasks: () => handOut(table("task").sorted),
-    tasksByService: (id) => handOut(tasksByService.get(id)),
-    tasksByNode: (id) => handOut(tasksByNode.get(id)),
+    tasks: () => readList(table("task").sorted),
+    tasksByService: (id) => readList(tasksByService.get(id)),
+    tasksByNode: (id) => readList(tasksByNode.get(id)),
     secret: (id) => table("secret").byId.get(id),
     secretByName: (name) => byName("secret", name),
-    secrets: () => handOut(table("secret").sorted),
+    secrets: () => readList(table("secret").sorted),
     config: (id) => table("config").byId.get(id),
     configByName: (name) => byName("config", name),
-    configs: () => handOut(table("config").sorted),
+    configs: () => readList(table("config").sorted),
     attachment: (id) => table("attachment").byId.get(id),
-    attachments: () => handOut(table("attachment").sorted),
+    attachments: () => readList(table("attachment").sorted),
     stack: (id) => table("stack").byId.get(id),
     stackByName: (name) => byName("stack", name),
-    stacks: () => handOut(table("stack").sorted),
+    stacks: () => readList(table("stack").sorted),
 
     get: (name, id) => table(name).byId.get(id),
     put,
@@ -182,7 +182,7 @@ type Table<T extends TableName> = {
 function emptyTables(): { [T in TableName]: Table<T> } {
   const empty = <T extends TableName>(): Table<T> => ({
     byId: new Map(),
-    sorted: { list: [], isHandedOut: false },
+    sorted: { list: [], isShared: false },
   });
   return {
     cluster: empty<"cluster">(),
@@ -198,20 +198,20 @@ function emptyTables(): { [T in TableName]: Table<T> } {
 }
 
 /** Objects sorted by ID. Once the list has been returned to a reader, it is copied before the next write. */
-type SortedObjects<O extends { id: string }> = { list: O[]; isHandedOut: boolean };
+type SortedObjects<O extends { id: string }> = { list: O[]; isShared: boolean };
 
-const NOTHING: readonly never[] = Object.freeze([]);
+const EMPTY_LIST: readonly never[] = Object.freeze([]);
 
-function handOut<O extends { id: string }>(sorted: SortedObjects<O> | undefined): readonly O[] {
-  if (!sorted) return NOTHING;
-  sorted.isHandedOut = true;
+function readList<O extends { id: string }>(sorted: SortedObjects<O> | undefined): readonly O[] {
+  if (!sorted) return EMPTY_LIST;
+  sorted.isShared = true;
   return sorted.list;
 }
 
 function writable<O extends { id: string }>(sorted: SortedObjects<O>): O[] {
-  if (sorted.isHandedOut) {
+  if (sorted.isShared) {
     sorted.list = sorted.list.slice();
-    sorted.isHandedOut = false;
+    sorted.isShared = false;
   }
   return sorted.list;
 }
@@ -248,7 +248,7 @@ function remove<O extends { id: string }>(sorted: SortedObjects<O>, id: string):
 function entry(map: Map<string, SortedObjects<Task>>, key: string): SortedObjects<Task> {
   let sorted = map.get(key);
   if (!sorted) {
-    sorted = { list: [], isHandedOut: false };
+    sorted = { list: [], isShared: false };
     map.set(key, sorted);
   }
   return sorted;

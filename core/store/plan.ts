@@ -8,8 +8,8 @@ export type Reason = { objectId: string; message: string };
 
 /**
  * The result of a planner (an orchestrator, the allocator or the scheduler). `actions` move the cluster towards its
- * desired state. Once they are applied, a second run at the same time produces no actions. `wakeAtMs` is when the
- * planner must run again, even if the state does not change.
+ * desired state. Planners are idempotent: once the actions are applied, an immediate second run produces none.
+ * `wakeAtMs` is when the planner must run again, even if the state does not change.
  */
 export type Plan = { actions: StoreAction[]; wakeAtMs?: UnixMs; reasons: Reason[] };
 

@@ -59,8 +59,8 @@ export function refuseStatus(task: Task, status: TaskStatus): Refusal | undefine
   if (!Object.hasOwn(TASK_STATE_ORDER, status.state)) {
     return invalid(`Unknown task state "${status.state}"`);
   }
-  const isEnded = isTaskDead(task.status.state);
-  if ((to > from && !isEnded) || (to === from && status.atMs >= task.status.atMs)) return undefined;
+  const isDead = isTaskDead(task.status.state);
+  if ((to > from && !isDead) || (to === from && status.atMs >= task.status.atMs)) return undefined;
   const message =
     to === from
       ? `Cannot update task ${task.id}: a newer report of "${status.state}" is known`
@@ -123,9 +123,9 @@ function refuseMissingReferences<T extends TableName>(
   if (table !== "service" && table !== "task") return undefined;
   // Check only the references that this write adds. Existing references are valid, because a referenced object cannot
   // be removed.
-  const known = before ? new Set(referencesOf(table, before)) : undefined;
+  const existing = before ? new Set(referencesOf(table, before)) : undefined;
   for (const target of referencesOf(table, next)) {
-    if (known?.has(target)) continue;
+    if (existing?.has(target)) continue;
     const [kind, id] = splitKey(target);
     if (rows.get(kind, id)) continue;
     if (kind === "network") return { code: "not-found", message: `network ${id} not found` };
@@ -176,10 +176,10 @@ function claimRefusal(
     }
     case "port": {
       const name = rows.service(holderId)?.spec.Name ?? holderId;
-      const how = mode === "shared" ? "a host-published port" : "an ingress port";
+      const portKind = mode === "shared" ? "a host-published port" : "an ingress port";
       return {
         code: "invalid-argument",
-        message: `port '${second}' is already in use by service '${name}' (${holderId}) as ${how}`,
+        message: `port '${second}' is already in use by service '${name}' (${holderId}) as ${portKind}`,
         details,
       };
     }
@@ -210,11 +210,11 @@ function refuseSubnets<T extends TableName>(
   next: Tables[T],
 ): Refusal | undefined {
   if (table !== "network" && table !== "cluster") return undefined;
-  const overlap = (subnet: string, other: string, what: string): Refusal | undefined =>
+  const overlap = (subnet: string, other: string, owner: string): Refusal | undefined =>
     cidrsOverlap(subnet, other) || cidrs6Overlap(subnet, other)
       ? {
           code: "failed-precondition",
-          message: `invalid pool request: Pool overlaps with other one on this address space: ${subnet} and ${other} of ${what}`,
+          message: `invalid pool request: Pool overlaps with other one on this address space: ${subnet} and ${other} of ${owner}`,
         }
       : undefined;
   if ("meshPool" in next) {
@@ -232,10 +232,10 @@ function refuseSubnets<T extends TableName>(
   if (refusal) return refusal;
   for (const network of rows.networks()) {
     if (network.id === next.id || !network.subnet) continue;
-    const what = `network ${network.id}`;
+    const owner = `network ${network.id}`;
     const refusal =
-      overlap(next.subnet, network.subnet, what) ??
-      (subnet6 && network.subnet6 ? overlap(subnet6, network.subnet6, what) : undefined);
+      overlap(next.subnet, network.subnet, owner) ??
+      (subnet6 && network.subnet6 ? overlap(subnet6, network.subnet6, owner) : undefined);
     if (refusal) return refusal;
   }
   return undefined;
@@ -290,7 +290,7 @@ function refuseNetworkRemoval(rows: RowStore, id: string): Refusal | undefined {
   }
   // Ignore tasks whose service has been removed, because they are about to be stopped. Otherwise they would block
   // `stack rm`, which removes services and networks together.
-  const user = rows.referrers(`network/${id}`).find((key) => !isLeftBehind(rows, key));
+  const user = rows.referrers(`network/${id}`).find((key) => !isOrphanedTask(rows, key));
   if (user === undefined) return undefined;
   // "service/…" sorts before "task/…", so the message names a service first, as Docker Swarm does.
   const [table, userId] = splitKey(user);
@@ -304,7 +304,7 @@ function refuseNetworkRemoval(rows: RowStore, id: string): Refusal | undefined {
   return { code: "in-use", message: `network ${id} is in use by ${table} ${userId}` };
 }
 
-function isLeftBehind(rows: RowStore, key: ObjectKey): boolean {
+function isOrphanedTask(rows: RowStore, key: ObjectKey): boolean {
   const [table, id] = splitKey(key);
   const task = table === "task" ? rows.task(id) : undefined;
   return task !== undefined && !rows.service(task.serviceId);

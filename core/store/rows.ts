@@ -2,7 +2,7 @@ import type { RaftIndex } from "../ids.ts";
 import type { TableName, Tables } from "./action.ts";
 import type { ClusterView } from "./view.ts";
 
-/** `<table>/<id>`, which identifies an object in indexes that span several tables. */
+/** A string of the form `<table>/<id>`, which identifies an object in indexes that span several tables. */
 export type ObjectKey = string;
 
 /**
@@ -20,10 +20,7 @@ export type RowStore = ClusterView & {
   delete(table: TableName, id: string): void;
   /** Returns the object that exclusively holds this unique value (a name, port or address; see claims.ts), if any. */
   exclusiveHolder(claim: string): ObjectKey | undefined;
-  /**
-   * Returns the objects that have a shared claim on this value, sorted by key. Host-mode ports are shared claims
-   * (claims.ts).
-   */
+  /** Returns the objects that share this value, sorted by key. Only host-mode ports can be shared (claims.ts). */
   sharedHolders(claim: string): readonly ObjectKey[];
   /** The objects that reference `target`, sorted by key. */
   referrers(target: ObjectKey): readonly ObjectKey[];

@@ -29,33 +29,33 @@ export const PLAINTEXT_ROWS: RowEncoding = {
  * The size of a reader's cache of decrypted rows, in characters. Rows are cached because decryption costs three times
  * as much as parsing.
  */
-const OPENED_LENGTH_MAX = 16 * 1024 * 1024;
+const CACHE_LENGTH_MAX = 16 * 1024 * 1024;
 
 /**
- * Returns the encrypted row encoding, which authenticates each body with its table, ID and version. `isReader` enables
- * a cache of decrypted bodies, for a caller that reads the same rows repeatedly.
+ * Returns the row encoding for an encrypted state.db. Each row's body is authenticated with its table, ID and version.
+ * `isReader` enables a cache of decrypted rows, for a caller that reads the same rows repeatedly.
  */
 export function sealedRows(sealer: RowSealer, isReader = false): RowEncoding {
   const contextOf = (table: TableName, { id, version }: StoredRow) =>
     SEAL_CONTEXTS.stateRow(table, id, version);
-  const opened = new Map<string, { stored: string; body: string }>();
-  let openedLength = 0;
-  const keep = (key: string, stored: string, body: string) => {
-    openedLength += stored.length + body.length;
-    if (openedLength > OPENED_LENGTH_MAX) {
-      opened.clear();
-      openedLength = stored.length + body.length;
+  const cache = new Map<string, { stored: string; body: string }>();
+  let cacheLength = 0;
+  const addToCache = (key: string, stored: string, body: string) => {
+    cacheLength += stored.length + body.length;
+    if (cacheLength > CACHE_LENGTH_MAX) {
+      cache.clear();
+      cacheLength = stored.length + body.length;
     }
-    opened.set(key, { stored, body });
+    cache.set(key, { stored, body });
   };
   return {
     seal: (table, row) => sealer.sealText(contextOf(table, row), row.body),
     open: (table, row) => {
       const key = `${table} ${row.id}`;
-      const known = opened.get(key);
-      if (known?.stored === row.body) return known.body;
+      const cached = cache.get(key);
+      if (cached?.stored === row.body) return cached.body;
       const body = sealer.openText(contextOf(table, row), row.body);
-      if (isReader) keep(key, row.body, body);
+      if (isReader) addToCache(key, row.body, body);
       return body;
     },
     nameOf: (name) => sealer.tokenOf(name),

@@ -23,11 +23,11 @@ export function encodeSnapshot(
   const lines = [JSON.stringify({ index })];
   for (const { table, body } of bodies) lines.push(`${table}\t${body}`);
   const text = new TextEncoder().encode(lines.join("\n"));
-  const packed = Bun.zstdCompressSync(text, { level: ZSTD_LEVEL });
-  const data = new Uint8Array(HEADER_BYTES + packed.length);
+  const compressed = Bun.zstdCompressSync(text, { level: ZSTD_LEVEL });
+  const data = new Uint8Array(HEADER_BYTES + compressed.length);
   data.set(MAGIC, 0);
   data.set(sha256(text), MAGIC.length);
-  data.set(packed, HEADER_BYTES);
+  data.set(compressed, HEADER_BYTES);
   return data;
 }
 
@@ -44,24 +44,24 @@ export function snapshotFault(data: Uint8Array): string | undefined {
 
 function openSnapshot(data: Uint8Array): Uint8Array {
   if (data.length < HEADER_BYTES || MAGIC.some((byte, position) => data[position] !== byte)) {
-    throw damaged("its header is not recognized by this version");
+    throw corruptionError("its header is not recognized by this version");
   }
   let text: Uint8Array;
   try {
     text = Bun.zstdDecompressSync(data.slice(HEADER_BYTES));
   } catch (cause) {
-    throw damaged("it cannot be decompressed", cause);
+    throw corruptionError("it cannot be decompressed", cause);
   }
   const digest = sha256(text);
   if (digest.some((byte, position) => data[MAGIC.length + position] !== byte)) {
-    throw damaged("its checksum does not match");
+    throw corruptionError("its checksum does not match");
   }
   return text;
 }
 
 /**
  * Decodes a snapshot into its index and rows.
- * @throws {ClusterError} internal if the bytes are not a snapshot or are corrupt.
+ * @throws {ClusterError} with code `internal` if the bytes are not a snapshot or are corrupt.
  */
 export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[] } {
   const text = openSnapshot(data);
@@ -98,7 +98,7 @@ function sha256(data: Uint8Array): Uint8Array {
   return new Bun.CryptoHasher("sha256").update(data).digest();
 }
 
-function damaged(why: string, cause?: unknown): ClusterError {
-  const message = `Cannot restore the state: the snapshot is damaged (${why})`;
+function corruptionError(reason: string, cause?: unknown): ClusterError {
+  const message = `Cannot restore the state: the snapshot is damaged (${reason})`;
   return new ClusterError("internal", message, cause === undefined ? {} : { cause });
 }

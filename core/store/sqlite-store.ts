@@ -1,13 +1,14 @@
 /**
- * state.db is the on-disk copy of the rows. The state worker writes it, and the main thread reads it.
+ * state.db is the on-disk copy of the cluster state. The state worker writes it, and the main thread reads it.
  *
- * 1. It reflects exactly the entries up to `meta.applied_index`, because rows and index change in one transaction. The
- *    rows in memory may be a few milliseconds ahead.
- * 2. A row's body is the object's JSON, so memory, these tables and a restored snapshot hold equal objects.
+ * 1. The file reflects exactly the Raft entries up to `meta.applied_index`, because the rows and that index change in
+ *    one transaction. The state in memory may be a few milliseconds ahead.
+ * 2. A row's body is the object's JSON. An object is therefore the same in memory, in the file and after a snapshot
+ *    restore.
  * 3. A power failure may lose the last transactions (synchronous=NORMAL), but never part of one. They are then replayed
  *    from raft.db.
- * 4. It is derived data. A corrupt or older-format file is moved aside and rebuilt from the Raft snapshot and log. Each
- *    row has a CRC-32, which is checked on opening.
+ * 4. The file holds only derived data. If it is corrupt or has an older format, it is moved aside and rebuilt from the
+ *    Raft snapshot and log. Each row has a CRC-32, which is checked on opening.
  * 5. With encryption, bodies are encrypted and names are stored as keyed hashes. An existing plaintext file is deleted
  *    and rebuilt.
  */
@@ -76,11 +77,14 @@ export type AppliedBatch = {
   outcomes: { proposalId: string; outcome: Outcome }[];
   changes: Change[];
   /**
-   * Set if the cluster now requires a feature level that this binary does not support. No further entries were applied.
-   * The value is the required level.
+   * The feature level that the cluster now requires. Set only if this binary does not support that level, in which case
+   * no further entries were applied.
    */
   neededLevel?: number;
-  /** The hashes of the state computed after entries that requested a consistency check (`Proposal.isCheck`). */
+  /**
+   * Hashes of the state, for comparing it with the other managers. There is one for each entry that requested such a
+   * check (`Proposal.isCheck`).
+   */
   digests?: StateDigest[];
 };
 /** A hash of the state at `index`, for comparing the managers' states. */
@@ -101,7 +105,7 @@ export type StateStore = {
    * @throws on a disk error. Memory is then ahead of the file, so the worker must exit.
    */
   persist(): void;
-  /** `takeEntries` and `persist` in one call. */
+  /** Applies committed entries in memory and writes the changes to disk. */
   applyEntries(entries: readonly Entry[]): AppliedBatch;
   /** Encodes the state at the applied index. Equal states produce identical bytes. */
   snapshot(): { index: RaftIndex; data: Uint8Array<ArrayBuffer> };
@@ -110,27 +114,29 @@ export type StateStore = {
    * feature level, changes nothing and returns that level as `neededLevel`.
    * @throws {ClusterError} with code `internal` if the snapshot is corrupt. The state is then unchanged.
    */
-  restore(data: Uint8Array, at: { index: RaftIndex; term: number }): { neededLevel?: number };
+  restore(data: Uint8Array, position: { index: RaftIndex; term: number }): { neededLevel?: number };
   close(): void;
 };
 
 /**
- * Opens or creates state.db and loads it into memory. If `room` is given and the disk is full, writes block until space
- * is available.
+ * Opens or creates state.db and loads it into memory. If `diskFullOptions` is given and the disk is full, writes block
+ * until space is available.
  * @throws {ClusterError} with code `failed-precondition` if a newer version of shoal wrote the file.
  * @throws {UnusableStateError} if the file is corrupt or has an older format.
  */
 export function openStateStore(
   path: string,
-  room?: DiskFullOptions,
-  form = PLAINTEXT_ROWS,
+  diskFullOptions?: DiskFullOptions,
+  encoding = PLAINTEXT_ROWS,
 ): StateStore {
   const database = new Database(path, { create: true, readwrite: true, strict: true });
   try {
-    return stateStore(database, path, room, form);
+    return stateStore(database, path, diskFullOptions, encoding);
   } catch (error) {
     database.close();
-    throw isDamage(error) ? new UnusableStateError(error.message, { cause: error }) : error;
+    throw isUnusableFileError(error)
+      ? new UnusableStateError(error.message, { cause: error })
+      : error;
   }
 }
 
@@ -143,10 +149,10 @@ function isCorruption(error: unknown): error is SQLiteError {
 class UnusableStateError extends Error {
   override name = "UnusableStateError";
   /** True if the file is unusable because it is in plaintext although encryption is now enabled. */
-  isInClear = false;
+  isPlaintext = false;
 }
 
-function isDamage(error: unknown): error is Error {
+function isUnusableFileError(error: unknown): error is Error {
   // A SyntaxError means that a body is not JSON. An internal ClusterError means that it cannot be decrypted.
   if (error instanceof SyntaxError) return true;
   if (error instanceof ClusterError) return error.code === "internal";
@@ -158,25 +164,25 @@ function isDamage(error: unknown): error is Error {
 }
 
 /**
- * Like `openStateStore`, but renames an unusable file to `state.db.damaged` and opens an empty store. Raft then refills
- * the store, and `rebuiltBecause` gives the reason.
+ * Like `openStateStore`, but renames an unusable file to `state.db.damaged` and opens an empty store, which Raft then
+ * refills. In that case, `rebuiltBecause` says why the file was unusable.
  * @throws {ClusterError} with code `failed-precondition` if a newer version of shoal wrote the file.
  */
 export function openOrRebuildStateStore(
   path: string,
-  room?: DiskFullOptions,
-  form = PLAINTEXT_ROWS,
+  diskFullOptions?: DiskFullOptions,
+  encoding = PLAINTEXT_ROWS,
 ): {
   store: StateStore;
   rebuiltBecause?: string;
 } {
   try {
-    return { store: openStateStore(path, room, form) };
+    return { store: openStateStore(path, diskFullOptions, encoding) };
   } catch (error) {
     if (!(error instanceof UnusableStateError)) throw error;
     for (const suffix of FILE_SUFFIXES) {
       rmSync(`${path}${DAMAGED_SUFFIX}${suffix}`, { force: true });
-      if (error.isInClear) {
+      if (error.isPlaintext) {
         // Delete the file instead of keeping it, so that no plaintext copy stays on disk.
         rmSync(`${path}${suffix}`, { force: true });
         continue;
@@ -187,15 +193,18 @@ export function openOrRebuildStateStore(
         if ((moveError as NodeJS.ErrnoException).code !== "ENOENT") throw moveError;
       }
     }
-    return { store: openStateStore(path, room, form), rebuiltBecause: error.message };
+    return {
+      store: openStateStore(path, diskFullOptions, encoding),
+      rebuiltBecause: error.message,
+    };
   }
 }
 
 function stateStore(
   database: Database,
   path: string,
-  room: DiskFullOptions | undefined,
-  form: RowEncoding,
+  diskFullOptions: DiskFullOptions | undefined,
+  encoding: RowEncoding,
 ): StateStore {
   database.run(`PRAGMA busy_timeout = ${BUSY_TIMEOUT_MS}`);
   checkIntegrity(database, path);
@@ -212,13 +221,13 @@ function stateStore(
   })();
   checkFormat(database, path);
 
-  const writer = rowWriter(database, form);
+  const writer = rowWriter(database, encoding);
   const setMeta = database.query(
     "UPDATE meta SET applied_index = ?, applied_term = ?, checksum = ? WHERE id = 1",
   );
   const rows = createMemoryRows();
-  refuseDamagedIndex(database);
-  rows.replaceAll(allRows(database, form), readAppliedIndex(database));
+  verifyAppliedIndex(database);
+  rows.replaceAll(allRows(database, encoding), readAppliedIndex(database));
 
   /**
    * The changes that have not been written to the file yet, keyed by object. Only the last change to each object is
@@ -233,13 +242,13 @@ function stateStore(
     }
     setMeta.run(last.index, last.term, checksumOf([last.index, last.term]));
   });
-  const withRoom = (write: () => void) => {
-    if (room) retryWhileDiskFull(dirname(path), room, write);
+  const withDiskFullRetry = (write: () => void) => {
+    if (diskFullOptions) retryWhileDiskFull(dirname(path), diskFullOptions, write);
     else write();
   };
   const persist = () => {
     const last = lastUnwritten;
-    if (last) withRoom(() => writeChanges(last));
+    if (last) withDiskFullRetry(() => writeChanges(last));
     forgetUnwritten();
   };
   const forgetUnwritten = () => {
@@ -250,7 +259,7 @@ function stateStore(
   const digest = (): StateDigest => {
     persist();
     const hasher = new Bun.CryptoHasher("sha256");
-    for (const { table, body } of storedBodies(database, form))
+    for (const { table, body } of storedBodies(database, encoding))
       hasher.update(`${table}\t${body}\n`);
     return { index: rows.index, digest: hasher.digest("hex") };
   };
@@ -278,10 +287,10 @@ function stateStore(
   };
 
   const replaceAll = database.transaction(
-    (contents: readonly Row[], at: { index: RaftIndex; term: number }) => {
+    (contents: readonly Row[], position: { index: RaftIndex; term: number }) => {
       for (const table of TABLE_NAMES) database.run(`DELETE FROM ${table}`);
       for (const row of contents) writer.put(row);
-      setMeta.run(at.index, at.term, checksumOf([at.index, at.term]));
+      setMeta.run(position.index, position.term, checksumOf([position.index, position.term]));
     },
   );
 
@@ -299,16 +308,19 @@ function stateStore(
     },
     snapshot: () => {
       persist();
-      return { index: rows.index, data: encodeSnapshot(rows.index, storedBodies(database, form)) };
+      return {
+        index: rows.index,
+        data: encodeSnapshot(rows.index, storedBodies(database, encoding)),
+      };
     },
-    restore: (data, at) => {
+    restore: (data, position) => {
       const contents = decodeSnapshot(data);
       const cluster = contents.rows.find((row) => row.table === "cluster");
       const neededLevel = cluster?.table === "cluster" ? (cluster.object.level ?? 0) : 0;
       if (neededLevel > OWN_LEVEL) return { neededLevel };
-      withRoom(() => replaceAll(contents.rows, at));
+      withDiskFullRetry(() => replaceAll(contents.rows, position));
       forgetUnwritten();
-      rows.replaceAll(contents.rows, at.index);
+      rows.replaceAll(contents.rows, position.index);
       return {};
     },
     close: () => {
@@ -332,14 +344,14 @@ export type StateReader = {
 };
 
 /**
- * Opens an existing state.db read-only while the worker writes to it. `onDamage` is called if a read finds corruption.
- * The file is then rebuilt at the next start.
+ * Opens an existing state.db read-only while the worker writes to it. `onCorruption` is called if a read finds
+ * corruption. The file is then rebuilt at the next start.
  * @throws {ClusterError} with code `failed-precondition` if the file has a different format version.
  */
 export function openStateReader(
   path: string,
-  onDamage?: (error: Error) => void,
-  form = PLAINTEXT_ROWS,
+  onCorruption?: (error: Error) => void,
+  encoding = PLAINTEXT_ROWS,
 ): StateReader {
   const database = new Database(path, { readonly: true, strict: true });
   try {
@@ -351,7 +363,7 @@ export function openStateReader(
   }
   const begin = database.query("BEGIN");
   const commit = database.query("COMMIT");
-  const view = createSqliteView(database, form);
+  const view = createSqliteView(database, encoding);
   return {
     read: (read) => {
       assert(
@@ -362,7 +374,7 @@ export function openStateReader(
       try {
         return read(view.at(readAppliedIndex(database)));
       } catch (error) {
-        if (isCorruption(error)) onDamage?.(error);
+        if (isCorruption(error)) onCorruption?.(error);
         throw error;
       } finally {
         commit.run();
@@ -399,9 +411,9 @@ function checkIntegrity(database: Database, path: string): void {
 function hasInvalidHeader(path: string): boolean {
   const file = openSync(path, "r");
   try {
-    const head = Buffer.alloc(16);
-    const count = readSync(file, head, 0, head.length, 0);
-    return count > 0 && head.toString("latin1") !== "SQLite format 3\0";
+    const header = Buffer.alloc(16);
+    const count = readSync(file, header, 0, header.length, 0);
+    return count > 0 && header.toString("latin1") !== "SQLite format 3\0";
   } finally {
     closeSync(file);
   }
@@ -429,7 +441,7 @@ function readAppliedIndex(database: Database): RaftIndex {
  * Verifies the checksum of the stored applied index.
  * @throws {UnusableStateError} if the checksum does not match.
  */
-function refuseDamagedIndex(database: Database): void {
+function verifyAppliedIndex(database: Database): void {
   const meta = database
     .query<{ applied_index: number; applied_term: number; checksum: number }, []>(
       "SELECT applied_index, applied_term, checksum FROM meta WHERE id = 1",
@@ -445,7 +457,7 @@ function refuseDamagedIndex(database: Database): void {
  */
 function* storedBodies(
   database: Database,
-  form: RowEncoding,
+  encoding: RowEncoding,
 ): Generator<{ table: TableName; body: string }> {
   for (const table of TABLE_NAMES) {
     const columns = [...COLUMNS[table], "body", "checksum"];
@@ -458,24 +470,24 @@ function* storedBodies(
       if (typeof body !== "string" || checksumOf(values) !== checksum) {
         throw new UnusableStateError(`${table} ${row["id"]} does not match its checksum`);
       }
-      if (!form.isOf(body)) throw otherForm(isSealedText(body));
+      if (!encoding.isOf(body)) throw encodingMismatchError(isSealedText(body));
       // The schema guarantees these column types.
       const { id, version } = row as { id: string; version: number };
-      yield { table, body: form.open(table, { id, version, body }) };
+      yield { table, body: encoding.open(table, { id, version, body }) };
     }
   }
 }
 
-function otherForm(isSealed: boolean): UnusableStateError {
+function encodingMismatchError(isSealed: boolean): UnusableStateError {
   const error = new UnusableStateError(
     isSealed ? "its rows are encrypted" : "it was written before encryption was enabled",
   );
-  error.isInClear = !isSealed;
+  error.isPlaintext = !isSealed;
   return error;
 }
 
-function* allRows(database: Database, form: RowEncoding): Generator<Row> {
-  for (const { table, body } of storedBodies(database, form)) {
+function* allRows(database: Database, encoding: RowEncoding): Generator<Row> {
+  for (const { table, body } of storedBodies(database, encoding)) {
     // The parsed body needs no validation: rowWriter wrote it from an object of this table.
     yield { table, object: JSON.parse(body) };
   }
@@ -494,8 +506,8 @@ const COLUMNS: { [T in TableName]: readonly string[] } = {
   stack: ["id", "name", "version"],
 };
 
-/** A row's values in the order of COLUMNS. */
-function columnsOf(row: Row, form: RowEncoding): (string | number | null)[] {
+/** Returns a row's values for the lookup columns, in the order of COLUMNS. */
+function columnsOf(row: Row, encoding: RowEncoding): (string | number | null)[] {
   const { id, version } = row.object;
   switch (row.table) {
     case "cluster":
@@ -507,7 +519,7 @@ function columnsOf(row: Row, form: RowEncoding): (string | number | null)[] {
     case "secret":
     case "config":
     case "stack":
-      return [id, form.nameOf(row.object.spec.Name), version];
+      return [id, encoding.nameOf(row.object.spec.Name), version];
     case "task":
       return [id, row.object.serviceId, row.object.nodeId ?? null, version];
     default:
@@ -520,7 +532,7 @@ function checksumOf(values: readonly (string | number | null)[]): number {
   return Bun.hash.crc32(values.join("\0"));
 }
 
-function rowWriter(database: Database, form: RowEncoding) {
+function rowWriter(database: Database, encoding: RowEncoding) {
   const insert = (table: TableName) => {
     const columns = [...COLUMNS[table], "body", "checksum"];
     return database.query(
@@ -538,8 +550,8 @@ function rowWriter(database: Database, form: RowEncoding) {
   return {
     put: (row: Row) => {
       const { id, version } = row.object;
-      const body = form.seal(row.table, { id, version, body: JSON.stringify(row.object) });
-      const values = [...columnsOf(row, form), body];
+      const body = encoding.seal(row.table, { id, version, body: JSON.stringify(row.object) });
+      const values = [...columnsOf(row, encoding), body];
       inserts.get(row.table)?.run(...values, checksumOf(values));
     },
     remove: (table: TableName, id: string) => {

@@ -11,13 +11,13 @@ import type { ClusterView } from "./view.ts";
  */
 export function createSqliteView(
   database: Database,
-  form: RowEncoding = PLAINTEXT_ROWS,
+  encoding: RowEncoding = PLAINTEXT_ROWS,
 ): { at(index: RaftIndex): ClusterView } {
   type Body = { id: string; version: number; body: string };
   const parse = <T extends TableName>(table: T, row: Body) =>
-    JSON.parse(form.open(table, row)) as Tables[T];
+    JSON.parse(encoding.open(table, row)) as Tables[T];
   // The casts of parsed bodies are safe: sqlite-store.ts wrote every body from an object of its table.
-  const one = <T extends TableName>(table: T, where: string) => {
+  const prepareGet = <T extends TableName>(table: T, where: string) => {
     const query = database.query<Body, [string]>(
       `SELECT id, version, body FROM ${table} WHERE ${where}`,
     );
@@ -26,7 +26,7 @@ export function createSqliteView(
       return row ? parse(table, row) : undefined;
     };
   };
-  const list = <T extends TableName>(table: T, where?: string) => {
+  const prepareList = <T extends TableName>(table: T, where?: string) => {
     const condition = where ? `WHERE ${where}` : "";
     const query = database.query<Body, string[]>(
       `SELECT id, version, body FROM ${table} ${condition} ORDER BY id`,
@@ -35,45 +35,50 @@ export function createSqliteView(
       query.all(...values).map((row) => parse(table, row));
   };
   /** Memoizes lookups by ID. Code that iterates over tasks reads the same few nodes and services repeatedly. */
-  const once = <T>(read: (id: string) => T) => {
-    const known = new Map<string, T>();
+  const memoize = <T>(read: (id: string) => T) => {
+    const cache = new Map<string, T>();
     return (id: string): T => {
-      if (!known.has(id)) known.set(id, read(id));
-      return known.get(id) as T; // The cast is safe: the entry was just set. Its value may legitimately be undefined.
+      if (!cache.has(id)) cache.set(id, read(id));
+      return cache.get(id) as T; // The cast is safe: the entry was just set. Its value may legitimately be undefined.
     };
   };
   const byName = <T extends TableName>(table: T) => {
-    const find = one(table, "name = ?");
-    return (name: string) => find(form.nameOf(name));
+    const find = prepareGet(table, "name = ?");
+    return (name: string) => find(encoding.nameOf(name));
   };
-  const clusters = list("cluster");
+  const clusters = prepareList("cluster");
   const reads: Omit<ClusterView, "index"> = {
     cluster: () => clusters()[0],
-    node: one("node", "id = ?"),
-    nodes: list("node"),
-    network: one("network", "id = ?"),
+    node: prepareGet("node", "id = ?"),
+    nodes: prepareList("node"),
+    network: prepareGet("network", "id = ?"),
     networkByName: byName("network"),
-    networks: list("network"),
-    service: one("service", "id = ?"),
+    networks: prepareList("network"),
+    service: prepareGet("service", "id = ?"),
     serviceByName: byName("service"),
-    services: list("service"),
-    task: one("task", "id = ?"),
-    tasks: list("task"),
-    tasksByService: list("task", "service_id = ?"),
-    tasksByNode: list("task", "node_id = ?"),
-    secret: one("secret", "id = ?"),
+    services: prepareList("service"),
+    task: prepareGet("task", "id = ?"),
+    tasks: prepareList("task"),
+    tasksByService: prepareList("task", "service_id = ?"),
+    tasksByNode: prepareList("task", "node_id = ?"),
+    secret: prepareGet("secret", "id = ?"),
     secretByName: byName("secret"),
-    secrets: list("secret"),
-    config: one("config", "id = ?"),
+    secrets: prepareList("secret"),
+    config: prepareGet("config", "id = ?"),
     configByName: byName("config"),
-    configs: list("config"),
-    attachment: one("attachment", "id = ?"),
-    attachments: list("attachment"),
-    stack: one("stack", "id = ?"),
+    configs: prepareList("config"),
+    attachment: prepareGet("attachment", "id = ?"),
+    attachments: prepareList("attachment"),
+    stack: prepareGet("stack", "id = ?"),
     stackByName: byName("stack"),
-    stacks: list("stack"),
+    stacks: prepareList("stack"),
   };
   return {
-    at: (index) => ({ ...reads, node: once(reads.node), service: once(reads.service), index }),
+    at: (index) => ({
+      ...reads,
+      node: memoize(reads.node),
+      service: memoize(reads.service),
+      index,
+    }),
   };
 }

@@ -101,7 +101,10 @@ export type ConsensusInput =
    * kept for lagging members. It is sent at startup and when the cluster's spec changes.
    */
   | { type: "set-compaction"; snapshotEntries: number; tailEntries: number }
-  /** Notification: the peers to which this thread connects directly from now on, and the certificate to use. */
+  /**
+   * Notification that configures this thread's direct connections to the other managers: their addresses, and the
+   * certificate to use.
+   */
   | { type: "lines"; settings: RaftTransportSettings }
   /**
    * Notification: the current list of managers, as announced by the leader outside the Raft log. Raft accepts messages
@@ -134,7 +137,10 @@ export type ConsensusOutput =
    * is reported.
    */
   | { type: "line-failed"; nodeId: NodeId }
-  /** The leader, term or membership changed. `isLeader` becomes true only once the term's first entry is applied. */
+  /**
+   * The leader, term or membership changed. On a new leader, `status.isLeader` becomes true only once the first entry
+   * of its term is applied.
+   */
   | { type: "status-changed"; status: RaftStatus }
   /** This node was removed from the Raft membership, and the entry that removed it is committed. */
   | { type: "removed" }
@@ -239,10 +245,13 @@ export type StateInput =
   /** Notification: a node has sent a heartbeat. */
   | { type: "heartbeat"; nodeId: NodeId; sessionId: string; nowMs: UnixMs }
   /**
-   * Notification: the node's load balancer now reflects all assignment messages up to the sequence number `generation`.
+   * Notification: the node has applied all assignment messages up to the sequence number `generation` to its load
+   * balancer.
    */
   | { type: "assignments-applied"; sessionId: string; generation: number }
-  /** Chooses node indexes and mesh addresses for `count` new nodes. Response: `{ type: "places" }`. */
+  /**
+   * Chooses an unused node index and overlay address for each of `count` joining nodes. Response: `{ type: "places" }`.
+   */
   | { type: "choose-places"; count: number }
   /** Leader only: the node's agent is shutting down deliberately. Response: `{ type: "done" }`. */
   | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
@@ -251,9 +260,11 @@ export type StateInput =
    * heartbeats from nodes.
    */
   | { type: "pulse" }
-  /** Notification: how far this host's clock is ahead of the time on which the managers agree. */
+  /** Notification: how far this host's clock is ahead of the clocks of most managers. */
   | { type: "clock"; aheadMs: number }
-  /** Notification to a leader every second: the Raft members that are unreachable. */
+  /**
+   * Notification: the managers that Raft currently cannot reach. It is sent every second while this node is the leader.
+   */
   | { type: "silent-members"; nodeIds: NodeId[] }
   /**
    * Tells the state worker whether a request is waiting for a log entry to be applied. While one is waiting, the worker
@@ -266,10 +277,7 @@ export type StateInput =
       nodeId: NodeId;
       sessionId: string;
       statuses: { taskId: string; status: TaskStatus }[];
-      /**
-       * True if this report completes the node's initial status: the node has now reported each of its tasks in this
-       * session.
-       */
+      /** True if, with this report, the node has sent the status of every one of its tasks since the session opened. */
       hasToldAll: boolean;
     }
   /** Notification: `isHeld` is true while the disk is nearly full. The state worker then makes no Raft proposals. */
@@ -301,8 +309,8 @@ export type StateOutput =
   /** An assignment message for a node. The main thread must forward these messages to the node's session in order. */
   | { type: "assignments"; sessionId: string; message: AssignmentsMessage }
   /**
-   * Encoded updates of the assignments common to all nodes (leader/worker-update.ts). The main thread must send them in
-   * order to each of the sessions.
+   * Encoded updates of the data that all nodes receive, such as services and endpoints (leader/worker-update.ts). The
+   * main thread must send them in order to each of the sessions.
    */
   | { type: "shared"; sessionIds: string[]; steps: Uint8Array[] }
   /** The dispatcher has closed the session, for example because the node was removed or opened a newer session. */

@@ -56,7 +56,7 @@ export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<
     outgoing.push(envelope);
     if (outgoing.length === 1) queueMicrotask(flush);
   };
-  const answer = async (id: number, run: () => Promise<A | undefined> | A | undefined) => {
+  const respond = async (id: number, run: () => Promise<A | undefined> | A | undefined) => {
     try {
       const result = await run();
       post({ id, answer: result });
@@ -67,14 +67,14 @@ export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<
   };
   const receive = (message: RequestEnvelope<I>) => {
     if (message.id !== undefined) {
-      answer(message.id, () => handle(message.input, message.port)).catch(fail);
+      respond(message.id, () => handle(message.input, message.port)).catch(fail);
       return;
     }
     const result = handle(message.input, message.port);
     if (result instanceof Promise) result.catch(fail);
   };
   parent.on("message", (message: OneOrMore<RequestEnvelope<I>>) => {
-    if (Array.isArray(message)) for (const one of message) receive(one);
+    if (Array.isArray(message)) for (const request of message) receive(request);
     else receive(message);
   });
   return {

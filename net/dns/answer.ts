@@ -1,14 +1,15 @@
 /**
  * Answers a DNS question from the index of the cluster's names, without I/O.
  *
- * A client can resolve only the names on its own networks. "Listed" tasks have started and pass their health check.
+ * A client can resolve only the names on its own networks. A task is "ready" if it has started and passes its health
+ * check. The names resolve as follows:
  *
- * - `web`: the service's virtual IP on the client's network, or its listed tasks in dnsrr mode
- * - `tasks.web`: the service's listed tasks
- * - `web.1.<id>`: one task, listed or not
- * - `web-1`: the task in slot 1 of a stateful service, listed or not
+ * - `web`: the service's virtual IP on the client's network, or its ready tasks in dnsrr mode
+ * - `tasks.web`: the service's ready tasks
+ * - `web.1.<id>`: one task, ready or not
+ * - `web-1`: the task in slot 1 of a stateful service, ready or not
  * - an alias: the services that have the alias; also works with `tasks.` and `-1`
- * - a hostname or short container ID: the matching listed containers
+ * - a hostname or short container ID: the matching ready containers
  * - `<name>.<network>`: any of the above, on that network only
  *
  * Cluster names have A records, and AAAA records on IPv6 networks. Other record types get an empty answer, because
@@ -45,28 +46,28 @@ export type DnsReply = {
 export type DnsAnswer = DnsReply | { type: "forward"; isBare?: true };
 
 /**
- * Returns the answer for the client at address `asker`, or `forward` if the name is not a cluster name. `random`
+ * Returns the answer for the client at `clientAddress`, or `forward` if the name is not a cluster name. `random`
  * returns values in [0, 1) and is used to shuffle records.
  */
 export function answerQuestion(
   question: DnsQuestion,
   table: NameTable,
-  asker: string,
+  clientAddress: string,
   random: () => number,
-  networks = networksOfClient(table, asker),
+  networks = networksOfClient(table, clientAddress),
 ): DnsAnswer {
   const name = question.name.toLowerCase().replace(/\.$/, "");
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
-  const found = findName(networks, name, stackOfTask(table, asker));
+  const found = findName(networks, name, stackOfTask(table, clientAddress));
   if (!found) {
     // A "bare" name has no dots. The root zone (an empty name) does not count: clients query it for NS records, so it
     // is always forwarded.
     const isBare = name !== "" && !name.includes(".");
-    // Reply NXDOMAIN for a name that exists only on another overlay network, so that the name does not leak to upstream
-    // servers. Container hostnames are an exception and are forwarded. A container may have its node's hostname
+    // If the name exists only on another overlay network, reply NXDOMAIN, so that it does not leak to upstream servers.
+    // This does not apply to container hostnames, which are forwarded: a container may use its node's hostname
     // (`{{.Node.Hostname}}`), and clients on other networks must still be able to resolve that node.
-    const isOurs = isBare && table.ordered.some((network) => network.sources.has(name));
-    if (isOurs || /^tasks\.[^.]*$/.test(name)) {
+    const isClusterName = isBare && table.ordered.some((network) => network.sources.has(name));
+    if (isClusterName || /^tasks\.[^.]*$/.test(name)) {
       return { type: "reply", code: "NXDOMAIN", records: [] };
     }
     return isBare ? { type: "forward", isBare } : { type: "forward" };
@@ -91,17 +92,17 @@ export function answerQuestion(
 }
 
 /**
- * Returns the overlay networks of the DNS client at address `asker`. For a task, these are all networks that the task
+ * Returns the overlay networks of the DNS client at `clientAddress`. For a task, these are all networks that the task
  * is attached to. For a client that is not a task, it is the network whose subnet contains the address.
  */
-export function networksOfClient(table: NameTable, asker: string): NetworkNames[] {
-  const known = networksOfTask(table, asker);
-  if (known) return known;
-  return table.ordered.filter((network) => isOn(network, asker));
+export function networksOfClient(table: NameTable, clientAddress: string): NetworkNames[] {
+  const taskNetworks = networksOfTask(table, clientAddress);
+  if (taskNetworks) return taskNetworks;
+  return table.ordered.filter((network) => isInSubnet(network, clientAddress));
 }
 
 /** Reports whether the IPv4 or IPv6 address is in the network's subnet. */
-function isOn({ block, subnet6 }: NetworkNames, address: string): boolean {
+function isInSubnet({ block, subnet6 }: NetworkNames, address: string): boolean {
   const value = parseIpv4(address);
   if (value !== undefined) return block !== undefined && isInBlock(block, value);
   const value6 = subnet6 === undefined ? undefined : parseAddress6(address);
@@ -132,8 +133,8 @@ function findName(
   name: string,
   stack: string | undefined,
 ): FoundName | undefined {
-  const plain = findNameOn(networks, name, stack);
-  if (plain || !name.includes(".")) return plain;
+  const unqualified = findNameOn(networks, name, stack);
+  if (unqualified || !name.includes(".")) return unqualified;
   for (const network of networks) {
     if (network.name === undefined || !name.endsWith(`.${network.name}`)) continue;
     const found = findNameOn([network], name.slice(0, -network.name.length - 1), stack);
@@ -149,17 +150,17 @@ function answerPointer(
   networks: NetworkNames[],
 ): DnsAnswer {
   const address = reverseLookupAddress(name);
-  if (address === undefined || !table.ordered.some((network) => isOn(network, address))) {
+  if (address === undefined || !table.ordered.some((network) => isInSubnet(network, address))) {
     return { type: "forward" };
   }
   for (const network of networks) {
     const owner = ownerOn(table, network, address);
     if (owner === undefined) continue;
-    const isAsked = question.type === "PTR" || question.type === "ANY";
+    const wantsPointer = question.type === "PTR" || question.type === "ANY";
     return {
       type: "reply",
       code: "NOERROR",
-      records: isAsked
+      records: wantsPointer
         ? [
             {
               name: question.name,
@@ -177,11 +178,11 @@ function answerPointer(
 function shuffle(addresses: string[], random: () => number): string[] {
   const order = [...addresses];
   for (let last = order.length - 1; last > 0; last -= 1) {
-    const place = Math.floor(random() * (last + 1));
-    const [a, b] = [order[last], order[place]];
+    const index = Math.floor(random() * (last + 1));
+    const [a, b] = [order[last], order[index]];
     if (a === undefined || b === undefined) continue;
     order[last] = b;
-    order[place] = a;
+    order[index] = a;
   }
   return order;
 }

@@ -1,8 +1,9 @@
 /**
  * Encodes and decodes DNS messages. Does no I/O.
  *
- * This is several times faster than a general library, because an answer copies the question's bytes and each record
- * only points to the question's name.
+ * This is several times faster than a general-purpose library, because it never encodes the queried name. A response
+ * copies the question's bytes, and each record holds a compression pointer to that name.
+ *
  * Source: RFC 1035 §4 (messages), RFC 3596 (AAAA), RFC 6891 (EDNS).
  */
 import { parseIpv4 } from "../../core/ipv4.ts";
@@ -64,8 +65,8 @@ const CODES = { NOERROR: 0, SERVFAIL: 2, NXDOMAIN: 3, NOTIMP: 4 } as const;
 export type AnswerCode = keyof typeof CODES;
 
 /** Decodes a standard query with one question. Returns undefined for any other or malformed message. */
-export function decodeQuery(given: Uint8Array): DecodedQuery | undefined {
-  const bytes = Buffer.from(given.buffer, given.byteOffset, given.byteLength);
+export function decodeQuery(message: Uint8Array): DecodedQuery | undefined {
+  const bytes = Buffer.from(message.buffer, message.byteOffset, message.byteLength);
   if (bytes.length < HEADER_BYTES) return undefined;
   const flags = bytes.readUInt16BE(2);
   if ((flags & (FLAG_RESPONSE | OPCODE_MASK)) !== 0 || bytes.readUInt16BE(4) !== 1) {
@@ -76,47 +77,47 @@ export function decodeQuery(given: Uint8Array): DecodedQuery | undefined {
   const end = name.end + 4;
   const type = bytes.readUInt16BE(name.end);
   const extraCount = bytes.readUInt16BE(6) + bytes.readUInt16BE(8) + bytes.readUInt16BE(10);
-  const offered = extraCount === 0 ? undefined : findEdns(bytes, end, extraCount);
+  const ednsSize = extraCount === 0 ? undefined : findEdns(bytes, end, extraCount);
   return {
     id: bytes.readUInt16BE(0),
     isRecursionDesired: (flags & FLAG_RECURSION_DESIRED) !== 0,
     question: { name: name.text, type: TYPE_NAMES.get(type) ?? `TYPE${type}` },
     questionBytes: bytes.subarray(HEADER_BYTES, end),
-    sizeBytesMax: Math.min(EDNS_SIZE_BYTES_MAX, Math.max(UDP_SIZE_BYTES, offered ?? 0)),
-    hasEdns: offered !== undefined,
+    sizeBytesMax: Math.min(EDNS_SIZE_BYTES_MAX, Math.max(UDP_SIZE_BYTES, ednsSize ?? 0)),
+    hasEdns: ednsSize !== undefined,
   };
 }
 
 /** Reads an uncompressed name. The first name in a message is never compressed. */
 function readName(bytes: Buffer, start: number): { text: string; end: number } | undefined {
   let text = "";
-  let place = start;
+  let offset = start;
   for (;;) {
-    const length = bytes[place];
+    const length = bytes[offset];
     if (length === undefined || length > LABEL_BYTES_MAX) return undefined;
-    place += 1;
-    if (place - start > NAME_BYTES_MAX) return undefined;
-    if (length === 0) return { text, end: place };
-    if (place + length > bytes.length) return undefined;
-    const label = bytes.toString("latin1", place, place + length);
-    const plain = label.includes(".") ? label.replaceAll(".", "\\.") : label;
-    text = text === "" ? plain : `${text}.${plain}`;
-    place += length;
+    offset += 1;
+    if (offset - start > NAME_BYTES_MAX) return undefined;
+    if (length === 0) return { text, end: offset };
+    if (offset + length > bytes.length) return undefined;
+    const label = bytes.toString("latin1", offset, offset + length);
+    const escaped = label.includes(".") ? label.replaceAll(".", "\\.") : label;
+    text = text === "" ? escaped : `${text}.${escaped}`;
+    offset += length;
   }
 }
 
 /** Returns the UDP payload size from the OPT record. A malformed record ends the search. */
 function findEdns(bytes: Buffer, start: number, count: number): number | undefined {
-  let place = start;
+  let offset = start;
   for (let seen = 0; seen < Math.min(count, EXTRA_RECORDS_MAX); seen += 1) {
-    while ((bytes[place] ?? 0) > 0 && (bytes[place] ?? 0) <= LABEL_BYTES_MAX) {
-      place += (bytes[place] ?? 0) + 1;
+    while ((bytes[offset] ?? 0) > 0 && (bytes[offset] ?? 0) <= LABEL_BYTES_MAX) {
+      offset += (bytes[offset] ?? 0) + 1;
     }
     // A name ends with a two-byte pointer or the one-byte root label.
-    place += (bytes[place] ?? 0) > LABEL_BYTES_MAX ? 2 : 1;
-    if (place + 10 > bytes.length) return undefined;
-    if (bytes.readUInt16BE(place) === TYPE_OPT) return bytes.readUInt16BE(place + 2);
-    place += 10 + bytes.readUInt16BE(place + 8);
+    offset += (bytes[offset] ?? 0) > LABEL_BYTES_MAX ? 2 : 1;
+    if (offset + 10 > bytes.length) return undefined;
+    if (bytes.readUInt16BE(offset) === TYPE_OPT) return bytes.readUInt16BE(offset + 2);
+    offset += 10 + bytes.readUInt16BE(offset + 8);
   }
   return undefined;
 }
@@ -133,10 +134,10 @@ export function encodeAnswer(
   const limit = transport === "tcp" ? TCP_SIZE_BYTES_MAX : query.sizeBytesMax;
   const optBytes = query.hasEdns ? OPT_BYTES : 0;
   const start = HEADER_BYTES + query.questionBytes.length;
-  const datas = answer.records.map((record) => recordData(record.type, record.data));
+  const recordBodies = answer.records.map((record) => recordData(record.type, record.data));
   let size = start + optBytes;
   let count = 0;
-  for (const data of datas) {
+  for (const data of recordBodies) {
     const recordBytes = 12 + data.length;
     if (size + recordBytes > limit) break;
     size += recordBytes;
@@ -150,7 +151,7 @@ export function encodeAnswer(
       CODES[answer.code] |
       (query.isRecursionDesired ? FLAG_RECURSION_DESIRED : 0) |
       (answer.isAuthority ? FLAG_AUTHORITATIVE : 0) |
-      (count < datas.length ? FLAG_TRUNCATED : 0),
+      (count < recordBodies.length ? FLAG_TRUNCATED : 0),
     2,
   );
   bytes.writeUInt16BE(1, 4);
@@ -158,25 +159,25 @@ export function encodeAnswer(
   bytes.writeUInt16BE(0, 8);
   bytes.writeUInt16BE(query.hasEdns ? 1 : 0, 10);
   bytes.set(query.questionBytes, HEADER_BYTES);
-  let place = start;
+  let offset = start;
   for (let index = 0; index < count; index += 1) {
     const record = answer.records[index];
-    const data = datas[index];
+    const data = recordBodies[index];
     if (!record || !data) break;
-    bytes.writeUInt16BE(POINTER_TO_QUESTION, place);
-    bytes.writeUInt16BE(TYPE_NUMBERS[record.type], place + 2);
-    bytes.writeUInt16BE(CLASS_IN, place + 4);
-    bytes.writeUInt32BE(record.ttlS, place + 6);
-    bytes.writeUInt16BE(data.length, place + 10);
-    bytes.set(data, place + 12);
-    place += 12 + data.length;
+    bytes.writeUInt16BE(POINTER_TO_QUESTION, offset);
+    bytes.writeUInt16BE(TYPE_NUMBERS[record.type], offset + 2);
+    bytes.writeUInt16BE(CLASS_IN, offset + 4);
+    bytes.writeUInt32BE(record.ttlS, offset + 6);
+    bytes.writeUInt16BE(data.length, offset + 10);
+    bytes.set(data, offset + 12);
+    offset += 12 + data.length;
   }
   if (query.hasEdns) {
-    bytes[place] = 0;
-    bytes.writeUInt16BE(TYPE_OPT, place + 1);
-    bytes.writeUInt16BE(EDNS_SIZE_BYTES_MAX, place + 3);
-    bytes.writeUInt32BE(0, place + 5);
-    bytes.writeUInt16BE(0, place + 9);
+    bytes[offset] = 0;
+    bytes.writeUInt16BE(TYPE_OPT, offset + 1);
+    bytes.writeUInt16BE(EDNS_SIZE_BYTES_MAX, offset + 3);
+    bytes.writeUInt32BE(0, offset + 5);
+    bytes.writeUInt16BE(0, offset + 9);
   }
   return bytes;
 }

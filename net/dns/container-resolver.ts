@@ -53,18 +53,18 @@ export function createContainerResolver(
     return found;
   };
   const namespaceOf = async (container: string) => {
-    const known = await namespaces.get(container);
+    const cachedPath = await namespaces.get(container);
     // Look the path up again if the file is gone: a restarted container has a new namespace, and Docker removes the old
     // file.
-    return known !== undefined && existsSync(known) ? known : lookUp(container);
+    return cachedPath !== undefined && existsSync(cachedPath) ? cachedPath : lookUp(container);
   };
   return async (question) => {
     const namespace = await namespaceOf(question.container);
-    return namespace === undefined ? undefined : exchange(namespace, question);
+    return namespace === undefined ? undefined : queryInNamespace(namespace, question);
   };
 }
 
-async function exchange(
+async function queryInNamespace(
   namespace: string,
   question: ContainerQuery,
 ): Promise<Uint8Array | undefined> {

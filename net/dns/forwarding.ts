@@ -38,18 +38,21 @@ export function dnsClientAt(
   if (!container) {
     return { address, networks: networksOfClient(names, address), container, redirect: undefined };
   }
-  const own = new Set(container.addresses.flatMap((one) => networksOfClient(names, one)));
-  const networks = names.ordered.filter((network) => own.has(network));
-  // Apply the redirect only if the query arrived at the gateway named in the container's resolv.conf. A query at any
-  // other gateway came from Docker's embedded resolver, and sending it back there would create a loop.
+  const attached = new Set(
+    container.addresses.flatMap((containerAddress) => networksOfClient(names, containerAddress)),
+  );
+  const networks = names.ordered.filter((network) => attached.has(network));
+  // A container's resolv.conf may be patched to point directly at this server (`redirect`). Treat the query as direct
+  // only if it arrived at the gateway address in that file. A query at any other gateway came from Docker's embedded
+  // resolver, and sending it back there would create a loop.
   const redirect = container.redirect?.gateway === gateway ? container.redirect : undefined;
   return { address, networks, container, redirect };
 }
 
 /**
- * Returns true if the query should be passed to Docker's embedded resolver, which applies the container's own DNS
- * settings. This happens only if the container's resolv.conf points at this server. Two kinds of name are passed on:
- * names of containers on host-local networks, and names that the cluster does not know.
+ * Reports whether the query should be passed to Docker's embedded resolver, which applies the container's own DNS
+ * settings. This applies only to containers whose resolv.conf points directly at this server. Two kinds of name are
+ * passed on: names of containers on host-local networks, and names that the cluster does not know.
  */
 export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAnswer): boolean {
   if (!redirect) return false;
@@ -72,19 +75,21 @@ export function engineResolver({ container }: DnsClient): Resolver[] {
  */
 export function allowedResolvers(
   names: NameTable,
-  asker: DnsClient,
+  client: DnsClient,
 ): Resolver[] | "none" | undefined {
-  const { address, networks, container } = asker;
+  const { address, networks, container } = client;
   const isInternal =
     networks.length > 0 &&
     networks.every((network) => network.isInternal) &&
     container?.hasOutsideNetwork !== true;
-  const chosen = nameserversOf(names, address);
-  if (!chosen) return isInternal ? "none" : undefined;
-  const allowed = chosen.flatMap((server): Resolver[] => {
+  const configured = nameserversOf(names, address);
+  if (!configured) return isInternal ? "none" : undefined;
+  const allowed = configured.flatMap((server): Resolver[] => {
     const resolver = { address: server, port: DNS_PORT };
     if (!isLoopback(server)) {
-      return !isInternal || networks.some((network) => isOn(network, server)) ? [resolver] : [];
+      return !isInternal || networks.some((network) => isInSubnet(network, server))
+        ? [resolver]
+        : [];
     }
     // A loopback server must be queried from inside the task's container, which has the same name as the task. Skip
     // Docker's embedded resolver, because it would send the query back to this server.
@@ -100,7 +105,7 @@ function isLoopback(address: string): boolean {
   return address.startsWith("127.") || address === "::1";
 }
 
-function isOn({ block }: NetworkNames, address: string): boolean {
+function isInSubnet({ block }: NetworkNames, address: string): boolean {
   const value = parseIpv4(address);
   return block !== undefined && value !== undefined && isInBlock(block, value);
 }

@@ -21,24 +21,24 @@ export type DnsLink = {
 
 /** Creates a client that controls the DNS thread, which holds the other end of `port`. */
 export function createDnsLink(port: MessagePort): DnsLink {
-  const waiting = new Map<number, () => void>();
-  let syncs = 0;
+  const pendingSyncs = new Map<number, () => void>();
+  let lastSyncId = 0;
   let addresses: string[] = [];
   const post = (message: DnsLinkInput) => port.postMessage(message);
   port.on("message", (message: DnsLinkOutput) => {
-    const resolve = waiting.get(message.id);
-    waiting.delete(message.id);
+    const resolve = pendingSyncs.get(message.id);
+    pendingSyncs.delete(message.id);
     resolve?.();
   });
   return {
     change: ({ put, removed }) => {
       for (let from = 0; from < put.length; from += BATCH_ITEMS_MAX) {
-        const piece: NameChange = { put: put.slice(from, from + BATCH_ITEMS_MAX), removed: [] };
-        post({ type: "names", text: JSON.stringify(piece) });
+        const batch: NameChange = { put: put.slice(from, from + BATCH_ITEMS_MAX), removed: [] };
+        post({ type: "names", text: JSON.stringify(batch) });
       }
       for (let from = 0; from < removed.length; from += BATCH_ITEMS_MAX) {
-        const piece: NameChange = { put: [], removed: removed.slice(from, from + BATCH_ITEMS_MAX) };
-        post({ type: "names", text: JSON.stringify(piece) });
+        const batch: NameChange = { put: [], removed: removed.slice(from, from + BATCH_ITEMS_MAX) };
+        post({ type: "names", text: JSON.stringify(batch) });
       }
     },
     listen: (next) => {
@@ -48,9 +48,9 @@ export function createDnsLink(port: MessagePort): DnsLink {
     },
     settled: () =>
       new Promise((resolve) => {
-        syncs += 1;
-        waiting.set(syncs, resolve);
-        post({ type: "sync", id: syncs });
+        lastSyncId += 1;
+        pendingSyncs.set(lastSyncId, resolve);
+        post({ type: "sync", id: lastSyncId });
       }),
     close: () => port.close(),
   };

@@ -67,7 +67,9 @@ export function openPlainContainers(dir: string): PlainContainers {
   const apply = (config: PlainContainersConfig): string[] => {
     current = config;
     byAddress = new Map(
-      config.containers.flatMap((one) => one.addresses.map((address) => [address, one] as const)),
+      config.containers.flatMap((container) =>
+        container.addresses.map((address) => [address, container] as const),
+      ),
     );
     const desired = new Map(
       config.containers.flatMap(({ redirect }) =>

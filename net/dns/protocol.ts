@@ -10,10 +10,13 @@ import type { DnsCounts, DnsServer } from "./server.ts";
  * until the server has started.
  */
 export type DnsInput =
-  /** The first message. The DNS thread replies `ready` once it serves the names in the endpoint table saved on disk. */
+  /**
+   * The first message. The DNS thread loads the service and task addresses that were saved on disk, starts serving
+   * them, and replies `ready`.
+   */
   | {
       type: "init";
-      /** The directory that holds the saved endpoint table. */
+      /** The directory in which the service and task addresses (the endpoint table) are saved. */
       dir: string;
       /** The port to listen on. Tests pass 0 to let the kernel choose. @default DNS_SERVER_PORT */
       port?: number;

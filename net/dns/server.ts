@@ -56,13 +56,13 @@ type Listener = {
 export function startDnsServer(options: DnsServerOptions): DnsServer {
   const listeners = new Map<string, Listener>();
   const { containers } = options;
-  const ofHost = options.resolvers ?? hostResolvers();
+  const readHostResolvers = options.resolvers ?? hostResolvers();
   const upstream = startUpstream(
     async () => {
       const configured = containers?.engineServers() ?? [];
       return configured.length > 0
         ? configured.map((address) => ({ address, port: 53 }))
-        : ofHost();
+        : readHostResolvers();
     },
     createContainerResolver(() => containers?.engineSocket(), options.findNamespace),
   );
@@ -76,14 +76,14 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
       hostname: address,
       port: options.port,
       socket: {
-        data: (socket, bytes, port, asker) => {
-          const answer = respond(bytes, asker, address, "udp");
+        data: (socket, bytes, port, clientAddress) => {
+          const answer = respond(bytes, clientAddress, address, "udp");
           if (!(answer instanceof Promise)) {
-            if (answer) reply(socket, answer, port, asker);
+            if (answer) reply(socket, answer, port, clientAddress);
             return;
           }
           answer.then(
-            (late) => reply(socket, late, port, asker),
+            (response) => reply(socket, response, port, clientAddress),
             () => {
               counts.failed += 1;
             },
@@ -96,21 +96,21 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
 
   const openTcp = (address: string, port: number) =>
     new Promise<Server>((resolve, reject) => {
-      const countOf = new Map<string, number>();
+      const connectionsByClient = new Map<string, number>();
       const server = createServer((socket) => {
-        const asker = clientAddressOf(socket);
-        const count = countOf.get(asker) ?? 0;
+        const clientAddress = clientAddressOf(socket);
+        const count = connectionsByClient.get(clientAddress) ?? 0;
         if (count >= TCP_CONNECTIONS_PER_CLIENT_MAX) {
           socket.destroy();
           return;
         }
-        countOf.set(asker, count + 1);
+        connectionsByClient.set(clientAddress, count + 1);
         socket.on("close", () => {
-          const left = (countOf.get(asker) ?? 1) - 1;
-          if (left > 0) countOf.set(asker, left);
-          else countOf.delete(asker);
+          const remaining = (connectionsByClient.get(clientAddress) ?? 1) - 1;
+          if (remaining > 0) connectionsByClient.set(clientAddress, remaining);
+          else connectionsByClient.delete(clientAddress);
         });
-        serveConnection(socket, (bytes) => respond(bytes, asker, address, "tcp"));
+        serveConnection(socket, (bytes) => respond(bytes, clientAddress, address, "tcp"));
       });
       server.maxConnections = TCP_CONNECTIONS_MAX;
       server.once("error", reject);
@@ -152,13 +152,13 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
 
   return {
     setAddresses: (addresses) => {
-      const wanted = new Set(addresses);
+      const desired = new Set(addresses);
       for (const [address, listener] of listeners) {
-        if (wanted.has(address)) continue;
+        if (desired.has(address)) continue;
         listeners.delete(address);
         close(listener);
       }
-      for (const address of wanted) {
+      for (const address of desired) {
         const listener = listeners.get(address) ?? {
           udp: undefined,
           tcp: undefined,
@@ -203,44 +203,44 @@ function createResponder(
       return undefined;
     }
     counts.asked += 1;
-    const asker = dnsClientAt(names, source, gateway, containers?.at(source));
-    const answer = answerQuestion(query.question, names, source, Math.random, asker.networks);
-    const ask = (chosen: Resolver[] | "none" | undefined) =>
-      chosen === "none"
+    const client = dnsClientAt(names, source, gateway, containers?.at(source));
+    const answer = answerQuestion(query.question, names, source, Math.random, client.networks);
+    const forward = (servers: Resolver[] | "none" | undefined) =>
+      servers === "none"
         ? Promise.resolve(undefined)
-        : upstream.ask({ query: bytes, transport, asker: source, chosen });
-    if (isForEngine(asker, query.question.name, answer)) {
+        : upstream.ask({ query: bytes, transport, clientAddress: source, servers });
+    if (isForEngine(client, query.question.name, answer)) {
       counts.forwarded += 1;
       // If Docker's resolver fails to resolve the name, for example because the local container is stopped, fall back
       // to the cluster's record of the same name.
-      const orCluster = (found: Uint8Array | undefined) =>
-        answer.type === "reply" && !isSuccess(found)
+      const fallBackToCluster = (response: Uint8Array | undefined) =>
+        answer.type === "reply" && !isSuccess(response)
           ? encodeAnswer(query, { ...answer, isAuthority: true }, transport)
-          : found;
-      return orFailure(query, transport, ask(engineResolver(asker)).then(orCluster));
+          : response;
+      return orServfail(query, transport, forward(engineResolver(client)).then(fallBackToCluster));
     }
     if (answer.type === "reply") {
       return encodeAnswer(query, { ...answer, isAuthority: true }, transport);
     }
     counts.forwarded += 1;
-    const asked = ask(allowedResolvers(names, asker));
-    if (!answer.isBare) return orFailure(query, transport, asked);
+    const upstreamResponse = forward(allowedResolvers(names, client));
+    if (!answer.isBare) return orServfail(query, transport, upstreamResponse);
     // An unknown name without dots is usually a service that does not exist yet. Answer NXDOMAIN after a short timeout
     // instead of waiting for every upstream server to time out.
-    const late = Bun.sleep(SINGLE_LABEL_TIMEOUT_MS).then(() => undefined);
+    const timeout = Bun.sleep(SINGLE_LABEL_TIMEOUT_MS).then(() => undefined);
     const code = "NXDOMAIN";
-    return Promise.race([asked, late]).then((found) =>
-      isSuccess(found)
-        ? found
+    return Promise.race([upstreamResponse, timeout]).then((response) =>
+      isSuccess(response)
+        ? response
         : encodeAnswer(query, { code, isAuthority: true, records: [] }, transport),
     );
   };
-  const orFailure = async (
+  const orServfail = async (
     query: DecodedQuery,
     transport: "udp" | "tcp",
-    asked: Promise<Uint8Array | undefined>,
+    upstreamResponse: Promise<Uint8Array | undefined>,
   ): Promise<Uint8Array> => {
-    const forwarded = await asked;
+    const forwarded = await upstreamResponse;
     if (forwarded) return forwarded;
     counts.failed += 1;
     return encodeAnswer(query, { code: "SERVFAIL", isAuthority: false, records: [] }, transport);
@@ -249,13 +249,18 @@ function createResponder(
 }
 
 /**
- * Sends a UDP response, with retries. A send can fail because of an ICMP error that belongs to an earlier response.
- * This happens if any earlier client had already closed its socket.
+ * Sends a UDP response, with retries. A send can fail because of an earlier response: if that response's client had
+ * already closed its socket, the resulting ICMP error is reported on the next send.
  */
-function reply(socket: Bun.udp.Socket<"buffer">, answer: Uint8Array, port: number, asker: string) {
+function reply(
+  socket: Bun.udp.Socket<"buffer">,
+  answer: Uint8Array,
+  port: number,
+  clientAddress: string,
+) {
   for (let tries = 0; tries < SEND_TRIES_MAX && !socket.closed; tries += 1) {
     try {
-      socket.send(answer, port, asker);
+      socket.send(answer, port, clientAddress);
       return;
     } catch {
       // Retry. A persistent error means that the client's network is gone or a firewall drops the packet.

@@ -33,14 +33,14 @@ const RETRY_RCODES = new Set([2, 5]);
 
 export type Upstream = {
   /**
-   * Forwards a query and returns the response with the original ID, or undefined if no server responded. `asker` is the
-   * client's address. `chosen` lists the upstream servers to use instead of the host's.
+   * Forwards a query and returns the response with the original ID, or undefined if no server responded. If `servers`
+   * is given, those servers are used instead of the host's.
    */
   ask(question: {
     query: Uint8Array;
     transport: "udp" | "tcp";
-    asker: string;
-    chosen?: Resolver[] | undefined;
+    clientAddress: string;
+    servers?: Resolver[] | undefined;
   }): Promise<Uint8Array | undefined>;
   stop(): void;
 };
@@ -79,14 +79,14 @@ export function hostResolvers(
   paths: readonly string[] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"],
 ): () => Promise<Resolver[]> {
   // Cache the promise, so that queries arriving during a read wait for its result.
-  let known = Promise.resolve<Resolver[]>([]);
+  let cached = Promise.resolve<Resolver[]>([]);
   let readAtMs = Number.NEGATIVE_INFINITY;
   return () => {
     if (performance.now() - readAtMs >= RESOLV_CONF_AGE_MS) {
       readAtMs = performance.now();
-      known = readResolvers(paths);
+      cached = readResolvers(paths);
     }
-    return known;
+    return cached;
   };
 }
 
@@ -112,17 +112,17 @@ async function readResolvers(paths: readonly string[]): Promise<Resolver[]> {
  */
 export function startUpstream(
   resolvers: () => Promise<Resolver[]>,
-  askInContainer: QueryInContainer = createContainerResolver(() => undefined),
+  queryInContainer: QueryInContainer = createContainerResolver(() => undefined),
 ): Upstream {
   const sockets = new Map<string, { socket: Promise<Socket>; waiting: Map<number, Waiter> }>();
   let inFlight = 0;
-  const inFlightOf = new Map<string, number>();
+  const inFlightByClient = new Map<string, number>();
   let isStopped = false;
 
   const openSocket = (resolver: Resolver) => {
     const key = `${resolver.address} ${resolver.port}`;
-    const known = sockets.get(key);
-    if (known) return known;
+    const cached = sockets.get(key);
+    if (cached) return cached;
     const [oldest] = sockets;
     if (oldest && sockets.size >= SOCKETS_MAX) {
       const [oldKey, { socket, waiting }] = oldest;
@@ -152,7 +152,7 @@ export function startUpstream(
         error: () => {
           const open = sockets.get(key);
           drop();
-          void open?.socket.then((dead) => dead.close()).catch(() => undefined);
+          void open?.socket.then((failedSocket) => failedSocket.close()).catch(() => undefined);
         },
       },
     });
@@ -162,26 +162,29 @@ export function startUpstream(
     return entry;
   };
 
-  const askUdp = async (resolver: Resolver, query: Uint8Array): Promise<Uint8Array | undefined> => {
+  const queryUdp = async (
+    resolver: Resolver,
+    query: Uint8Array,
+  ): Promise<Uint8Array | undefined> => {
     const { socket: opening, waiting } = openSocket(resolver);
     const socket = await opening.catch(() => undefined);
     // An error on another query may have closed the socket in the meantime.
     if (!socket || socket.closed) return undefined;
     let id = randomInt(0x1_0000);
     while (waiting.has(id)) id = (id + 1) & 0xffff;
-    const asked = Buffer.from(query);
-    asked.writeUInt16BE(id, 0);
+    const outgoing = Buffer.from(query);
+    outgoing.writeUInt16BE(id, 0);
     const answer = await new Promise<Uint8Array | undefined>((resolve) => {
       const timer = setTimeout(() => resolve(undefined), TRY_TIMEOUT_MS);
       waiting.set(id, {
-        query: asked,
+        query: outgoing,
         resolve: (bytes) => {
           clearTimeout(timer);
           resolve(bytes);
         },
       });
       try {
-        socket.send(asked);
+        socket.send(outgoing);
       } catch {
         // For example "network unreachable". Move on to the next server.
         waiting.get(id)?.resolve(undefined);
@@ -192,31 +195,31 @@ export function startUpstream(
   };
 
   return {
-    ask: async ({ query, transport, asker, chosen }) => {
-      const own = inFlightOf.get(asker) ?? 0;
-      if (isStopped || inFlight >= IN_FLIGHT_MAX || own >= IN_FLIGHT_PER_CLIENT_MAX)
+    ask: async ({ query, transport, clientAddress, servers }) => {
+      const clientInFlight = inFlightByClient.get(clientAddress) ?? 0;
+      if (isStopped || inFlight >= IN_FLIGHT_MAX || clientInFlight >= IN_FLIGHT_PER_CLIENT_MAX)
         return undefined;
       inFlight += 1;
-      inFlightOf.set(asker, own + 1);
-      let refusal: Uint8Array | undefined;
+      inFlightByClient.set(clientAddress, clientInFlight + 1);
+      let errorResponse: Uint8Array | undefined;
       try {
-        for (const resolver of chosen?.slice(0, RESOLVERS_MAX) ?? (await resolvers())) {
+        for (const resolver of servers?.slice(0, RESOLVERS_MAX) ?? (await resolvers())) {
           const { address: server, port, container } = resolver;
           const answer = await (container === undefined
-            ? (transport === "udp" ? askUdp : queryTcp)(resolver, query)
-            : askInContainer({ container, server, port, query, transport }));
+            ? (transport === "udp" ? queryUdp : queryTcp)(resolver, query)
+            : queryInContainer({ container, server, port, query, transport }));
           if (!answer) continue;
-          const returned = Buffer.from(answer);
-          Buffer.from(query).copy(returned, 0, 0, 2);
-          if (!RETRY_RCODES.has((returned[3] ?? 0) & 0xf)) return returned;
-          refusal ??= returned;
+          const response = Buffer.from(answer);
+          Buffer.from(query).copy(response, 0, 0, 2);
+          if (!RETRY_RCODES.has((response[3] ?? 0) & 0xf)) return response;
+          errorResponse ??= response;
         }
-        return refusal;
+        return errorResponse;
       } finally {
         inFlight -= 1;
-        const left = (inFlightOf.get(asker) ?? 1) - 1;
-        if (left > 0) inFlightOf.set(asker, left);
-        else inFlightOf.delete(asker);
+        const remaining = (inFlightByClient.get(clientAddress) ?? 1) - 1;
+        if (remaining > 0) inFlightByClient.set(clientAddress, remaining);
+        else inFlightByClient.delete(clientAddress);
       }
     },
     stop: () => {
@@ -241,12 +244,12 @@ function isAnswerTo(answer: Buffer, query: Uint8Array): boolean {
 }
 
 function endOfQuestion(bytes: Uint8Array): number | undefined {
-  let place = 12;
-  while (place < bytes.length) {
-    const length = bytes[place] ?? 0;
-    if (length === 0) return place + 5 <= bytes.length ? place + 5 : undefined;
+  let offset = 12;
+  while (offset < bytes.length) {
+    const length = bytes[offset] ?? 0;
+    if (length === 0) return offset + 5 <= bytes.length ? offset + 5 : undefined;
     if (length > 63) return undefined;
-    place += length + 1;
+    offset += length + 1;
   }
   return undefined;
 }

@@ -2,8 +2,8 @@
  * The DNS thread. It is separate so that queries are answered even while the overlay networking (mesh) thread is busy
  * or hung.
  *
- * It starts before any other part of the agent, from the endpoint table saved on disk, and then receives changes from
- * the mesh thread (`link.ts`). It handles queries between batches of changes.
+ * It starts before any other part of the agent, with the service and task addresses that were saved on disk. It then
+ * receives changes from the mesh thread (`link.ts`), and handles queries between batches of changes.
  */
 import { networkInterfaces } from "node:os";
 import type { MessagePort } from "node:worker_threads";
@@ -35,27 +35,28 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   let containers: PlainContainers | undefined;
   let link: MessagePort | undefined;
 
-  // Changes are queued and applied in short time slices.
-  const waiting: DnsLinkInput[] = [];
-  let isTurnDue = false;
-  const soon = () => {
-    if (isTurnDue || !server) return;
-    isTurnDue = true;
-    setImmediate(takeTurn);
+  // The messages from the overlay networking thread that have not been applied yet. They are applied in short time
+  // slices, so that queries are not delayed.
+  const queue: DnsLinkInput[] = [];
+  let isScheduled = false;
+  const scheduleSlice = () => {
+    if (isScheduled || !server) return;
+    isScheduled = true;
+    setImmediate(runSlice);
   };
-  const takeTurn = () => {
-    isTurnDue = false;
+  const runSlice = () => {
+    isScheduled = false;
     const endMs = performance.now() + TIME_SLICE_MS;
-    let taken = 0;
-    while (taken < waiting.length && performance.now() < endMs) {
-      const message = waiting[taken];
-      taken += 1;
-      if (message) take(message);
+    let count = 0;
+    while (count < queue.length && performance.now() < endMs) {
+      const message = queue[count];
+      count += 1;
+      if (message) applyMessage(message);
     }
-    waiting.splice(0, taken);
-    if (waiting.length > 0) soon();
+    queue.splice(0, count);
+    if (queue.length > 0) scheduleSlice();
   };
-  const take = (message: DnsLinkInput) => {
+  const applyMessage = (message: DnsLinkInput) => {
     switch (message.type) {
       case "names":
         // The cast is safe because link.ts serialized a `NameChange` into this text.
@@ -80,7 +81,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
     containers = openPlainContainers(dir);
     server = startDnsServer({ port, names, containers, findNamespace });
     server.setAddresses(localGateways(table));
-    if (waiting.length > 0) soon();
+    if (queue.length > 0) scheduleSlice();
     return { type: "ready", nameCount: names.services.size + names.endpoints.size };
   };
 
@@ -91,8 +92,8 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
       case "link":
         link = port;
         port?.on("message", (message: DnsLinkInput) => {
-          waiting.push(message);
-          soon();
+          queue.push(message);
+          scheduleSlice();
         });
         return { type: "done" };
       case "containers": {
@@ -126,10 +127,12 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
  * them right after a restart. The overlay networking thread sends the complete list later.
  */
 function localGateways(table: MeshTable): string[] {
-  const here = new Set(
-    Object.values(networkInterfaces()).flatMap((device) => device?.map((one) => one.address) ?? []),
+  const localAddresses = new Set(
+    Object.values(networkInterfaces()).flatMap(
+      (device) => device?.map((info) => info.address) ?? [],
+    ),
   );
   return [...table.networks.values()].flatMap(({ gateway }) =>
-    gateway !== undefined && here.has(gateway) ? [gateway] : [],
+    gateway !== undefined && localAddresses.has(gateway) ? [gateway] : [],
   );
 }

@@ -63,11 +63,11 @@ export function createHeadReader(): HeadReader {
    */
   let buffer = new Uint8Array(0);
   let heldBytes = 0;
-  const hold = (bytes: Uint8Array) => {
+  const append = (bytes: Uint8Array) => {
     if (heldBytes + bytes.length > buffer.length) {
-      const longer = new Uint8Array(Math.max(2 * buffer.length, heldBytes + bytes.length));
-      longer.set(buffer.subarray(0, heldBytes));
-      buffer = longer;
+      const grown = new Uint8Array(Math.max(2 * buffer.length, heldBytes + bytes.length));
+      grown.set(buffer.subarray(0, heldBytes));
+      buffer = grown;
     }
     buffer.set(bytes, heldBytes);
     heldBytes += bytes.length;
@@ -75,20 +75,23 @@ export function createHeadReader(): HeadReader {
   return {
     heldBytes: () => heldBytes,
     push(bytes, offset) {
-      const before = heldBytes;
-      if (before === 0) {
+      const previousBytes = heldBytes;
+      if (previousBytes === 0) {
         // Fast path: the headers usually arrive in one chunk.
-        const at = indexOfEmptyLine(bytes, offset);
-        if (at !== -1) return { head: bytes.slice(offset, at + 4), end: at + 4 };
+        const position = indexOfEmptyLine(bytes, offset);
+        if (position !== -1) return { head: bytes.slice(offset, position + 4), end: position + 4 };
       }
-      hold(bytes.subarray(offset));
+      append(bytes.subarray(offset));
       // The terminating CRLF CRLF can span two chunks, so start three bytes before the new data.
-      const at = indexOfEmptyLine(buffer.subarray(0, heldBytes), Math.max(0, before - 3));
-      if (at === -1) return { end: bytes.length };
-      const head = buffer.slice(0, at + 4);
+      const position = indexOfEmptyLine(
+        buffer.subarray(0, heldBytes),
+        Math.max(0, previousBytes - 3),
+      );
+      if (position === -1) return { end: bytes.length };
+      const head = buffer.slice(0, position + 4);
       buffer = new Uint8Array(0);
       heldBytes = 0;
-      return { head, end: offset + at + 4 - before };
+      return { head, end: offset + position + 4 - previousBytes };
     },
   };
 }
@@ -115,12 +118,12 @@ export function createBodyScanner(kind: BodyKind): BodyScanner {
 }
 
 function lengthScanner(totalBytes: number): BodyScanner {
-  let leftBytes = totalBytes;
+  let remainingBytes = totalBytes;
   return {
     scan(bytes, offset) {
-      const taken = Math.min(leftBytes, bytes.length - offset);
-      leftBytes -= taken;
-      return { end: offset + taken, isDone: leftBytes === 0 };
+      const taken = Math.min(remainingBytes, bytes.length - offset);
+      remainingBytes -= taken;
+      return { end: offset + taken, isDone: remainingBytes === 0 };
     },
   };
 }
@@ -131,47 +134,47 @@ const CR = 0x0d;
 function chunkedScanner(): BodyScanner {
   // The scanner's current state. `size`: inside a chunk size line. `data`: inside chunk data or the CRLF after it.
   // `trailer`: after the last chunk, up to an empty line.
-  let part: "size" | "data" | "trailer" = "size";
+  let state: "size" | "data" | "trailer" = "size";
   let line = "";
-  let leftBytes = 0;
+  let remainingBytes = 0;
   let trailerLineBytes = 0;
   return {
     scan(bytes, offset) {
-      let at = offset;
-      while (at < bytes.length) {
-        if (part === "data") {
-          const taken = Math.min(leftBytes, bytes.length - at);
-          leftBytes -= taken;
-          at += taken;
-          if (leftBytes === 0) part = "size";
+      let position = offset;
+      while (position < bytes.length) {
+        if (state === "data") {
+          const taken = Math.min(remainingBytes, bytes.length - position);
+          remainingBytes -= taken;
+          position += taken;
+          if (remainingBytes === 0) state = "size";
           continue;
         }
-        const byte = bytes[at++] ?? 0;
-        if (part === "size") {
+        const byte = bytes[position++] ?? 0;
+        if (state === "size") {
           if (byte !== LF) {
             line += String.fromCharCode(byte);
-            if (line.length > 4096) return { end: at, isDone: false, isMalformed: true };
+            if (line.length > 4096) return { end: position, isDone: false, isMalformed: true };
             continue;
           }
           const digits = /^([0-9a-fA-F]{1,13})[ \t]*(?:;.*)?\r$/.exec(line)?.[1];
           line = "";
-          if (digits === undefined) return { end: at, isDone: false, isMalformed: true };
+          if (digits === undefined) return { end: position, isDone: false, isMalformed: true };
           const sizeBytes = Number.parseInt(digits, 16);
           if (sizeBytes === 0) {
-            part = "trailer";
+            state = "trailer";
             trailerLineBytes = 0;
           } else {
-            part = "data";
-            leftBytes = sizeBytes + 2;
+            state = "data";
+            remainingBytes = sizeBytes + 2;
           }
           continue;
         }
         if (byte === LF) {
-          if (trailerLineBytes === 0) return { end: at, isDone: true };
+          if (trailerLineBytes === 0) return { end: position, isDone: true };
           trailerLineBytes = 0;
         } else if (byte !== CR) trailerLineBytes += 1;
       }
-      return { end: at, isDone: false };
+      return { end: position, isDone: false };
     },
   };
 }

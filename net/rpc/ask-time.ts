@@ -12,8 +12,9 @@ import { checkNewCertificate, readCertificate } from "../pki/read.ts";
 import { connectRpc } from "./client.ts";
 
 /**
- * The time range in which the CA signed a certificate. The built-in CA backdates certificates by exactly an hour, so
- * its signing time is `untilMs`. An external CA backdates by less, so its signing time may be earlier.
+ * The time range in which the CA signed a certificate. `fromMs` is the certificate's start date, and `untilMs` is an
+ * hour later. The built-in CA backdates certificates by exactly an hour, so it signed at `untilMs`. An external CA
+ * backdates by less, so it may have signed earlier.
  */
 export type ProvenTime = { fromMs: UnixMs; untilMs: UnixMs };
 

@@ -1,7 +1,7 @@
 /**
- * One end of an RPC connection, independent of the transport, which is either a TLS socket (connection.ts) or a
- * relaying manager (relayed.ts). It handles the opening `hello` message and the shutdown, and dispatches responses to
- * requests.ts and incoming calls to serving.ts. The caller supplies the peer's verified identity.
+ * One end of an RPC connection. It works over either a TLS socket (connection.ts) or a manager that relays the messages
+ * (relayed.ts). It handles the opening `hello` message and the shutdown. It passes responses to requests.ts, and
+ * incoming calls to serving.ts. The caller supplies the peer's verified identity.
  *
  * 1. Every request settles: with a result, an error, a timeout, or `unavailable` when the connection closes.
  * 2. All queues are bounded. If a peer stops reading, one-way messages (notes) to it are dropped, and eventually the
@@ -33,8 +33,8 @@ import { type Serving, type ServingOptions, createServing, encodeError } from ".
 import type { Writer } from "./writer.ts";
 
 /**
- * The options of an RPC channel. The inherited `admit` callback authorizes calls, and also the opening `hello` message
- * of a peer that has a certificate.
+ * The options of an RPC channel. They include `admit` (from `ServingOptions`), a callback that authorizes the peer's
+ * calls. If the peer has a certificate, `admit` is also called for its opening `hello` message.
  */
 export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
   peer: PeerIdentity;
@@ -65,8 +65,8 @@ export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
 };
 
 /**
- * The time to announce to the peer, and the local time to compare with the peer's announcement. Each function returns
- * undefined if the time is not known reliably.
+ * The clock for measuring skew between two nodes. `announcedMs` returns the time to send to the peer. `nowMs` returns
+ * the time to compare with the time that the peer sends. Each returns undefined if the time is not known reliably.
  */
 export type ConnectionClock = { announcedMs(): number | undefined; nowMs(): number | undefined };
 
@@ -241,7 +241,7 @@ function createReceiver(
   },
 ) {
   const { writer, bytesMax, requests, serving, isOpen, onHello, close, refuse } = options;
-  /** The parts received so far of a split message. */
+  /** The fragments of a large message that have been received so far. */
   let parts: Uint8Array[] = [];
   let partsBytes = 0;
   const onPart = ({ isLast, bytes }: Extract<RpcMessage, { kind: "part" }>) => {
@@ -332,12 +332,12 @@ function protocolProblem(
 ): ClusterError | undefined {
   const isPeerOlder = newest < PROTOCOL.oldest;
   if (!isPeerOlder && oldest <= PROTOCOL.newest) return undefined;
-  const spoken = isPeerOlder ? [newest, PROTOCOL.oldest] : [PROTOCOL.newest, oldest];
-  const ends = ["the calling node", "the called node"];
-  const [older, newer] = isPeerOlder === (side === "server") ? ends : ends.toReversed();
+  const versions = isPeerOlder ? [newest, PROTOCOL.oldest] : [PROTOCOL.newest, oldest];
+  const roles = ["the calling node", "the called node"];
+  const [older, newer] = isPeerOlder === (side === "server") ? roles : roles.toReversed();
   return new ClusterError(
     "failed-precondition",
-    `Incompatible shoal versions: ${older} supports RPC protocol ${spoken[0]} at most, but ${newer} requires at least ${spoken[1]}; upgrade the older node`,
+    `Incompatible shoal versions: ${older} supports RPC protocol ${versions[0]} at most, but ${newer} requires at least ${versions[1]}; upgrade the older node`,
     { details: { isProtocolUnknown: true } },
   );
 }

@@ -34,8 +34,8 @@ export type ConnectOptions = {
   tls?: TlsIdentity;
   caCertificatePem?: string;
   /**
-   * Also accept a manager whose certificate has expired by this node's clock. Only for requests whose response can be
-   * verified independently (ask-time.ts).
+   * Also accept a manager whose certificate has expired according to this node's clock. Use this only for requests
+   * whose response can be verified independently (ask-time.ts).
    * @default false
    */
   allowExpired?: boolean;
@@ -80,7 +80,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
   const caCertificatePem = tls?.caCertificatePem ?? options.caCertificatePem;
   assert(caCertificatePem !== undefined, "connectRpc() requires the cluster's CA certificate");
   const trust = tls ? trustOfNode(tls) : trustOf(caCertificatePem);
-  const endsAtMs = performance.now() + timeoutMs;
+  const deadlineMs = performance.now() + timeoutMs;
   const socket = await openSocket(addr, timeoutMs, {
     ...(tls ? contextOptions(tls) : {}),
     ca: trust.authorities.map((authority) => authority.toString()),
@@ -90,12 +90,12 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
   });
   try {
     const { peer, hasEnded } = inspectPeer(socket, trust);
-    const refuse = (why: string) =>
-      new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${why}`);
-    if (hasEnded && !options.allowExpired) throw expired(addr, hasEnded);
-    if (peer.nodeId === undefined) throw refuse("it presented no certificate");
+    const authError = (reason: string) =>
+      new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${reason}`);
+    if (hasEnded && !options.allowExpired) throw expiredCertificateError(addr, hasEnded);
+    if (peer.nodeId === undefined) throw authError("it presented no certificate");
     if (expectRole !== "any" && peer.role !== expectRole)
-      throw refuse(`it is a ${peer.role}, not a ${expectRole}`);
+      throw authError(`it is a ${peer.role}, not a ${expectRole}`);
     if (expectNodeId !== undefined && peer.nodeId !== expectNodeId) {
       // Another machine has taken over the address. The expected node may still be healthy, so allow a retry.
       throw new ClusterError(
@@ -118,18 +118,18 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
     });
     // Record the timeout in a flag. Comparing the clock with the deadline afterwards would be unreliable, because a
     // timer can fire slightly early.
-    let isLate = false;
+    let hasTimedOut = false;
     const timer = setTimeout(
       () => {
-        isLate = true;
+        hasTimedOut = true;
         connection.close();
       },
-      Math.max(1, endsAtMs - performance.now()),
+      Math.max(1, deadlineMs - performance.now()),
     );
     try {
       await opened;
     } catch (error) {
-      throw isLate ? connectTimeoutError(addr, timeoutMs) : error;
+      throw hasTimedOut ? connectTimeoutError(addr, timeoutMs) : error;
     } finally {
       clearTimeout(timer);
     }
@@ -172,8 +172,8 @@ export async function fetchRootCa(options: {
   const candidates = chain
     .slice(1)
     .map((certificate) => ({ certificate, pem: encodePem("CERTIFICATE", certificate.raw) }));
-  const found = candidates.find(({ pem }) => caDigest(pem) === expected);
-  if (!found) {
+  const rootCa = candidates.find(({ pem }) => caDigest(pem) === expected);
+  if (!rootCa) {
     const shown = candidates.map(({ pem }) => caDigest(pem)).join(", ") || "none";
     throw new ClusterError(
       "failed-precondition",
@@ -182,23 +182,23 @@ export async function fetchRootCa(options: {
       { details: { expected, shown } },
     );
   }
-  const refuse = (why: string) =>
-    new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${why}`);
-  if (!leaf || !isSignedBy(leaf, [found.certificate])) {
-    throw refuse("its certificate is not signed by the CA that it presented");
+  const authError = (reason: string) =>
+    new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${reason}`);
+  if (!leaf || !isSignedBy(leaf, [rootCa.certificate])) {
+    throw authError("its certificate is not signed by the CA that it presented");
   }
-  const ended = { endMs: Date.parse(leaf.validTo), nowMs: Date.now() };
-  if (ended.nowMs > ended.endMs) {
-    throw refuse(
-      `its certificate has expired (${describeExpiry(ended)}). If this host's clock is wrong, correct it and join again`,
+  const expiry = { endMs: Date.parse(leaf.validTo), nowMs: Date.now() };
+  if (expiry.nowMs > expiry.endMs) {
+    throw authError(
+      `its certificate has expired (${describeExpiry(expiry)}). If this host's clock is wrong, correct it and join again`,
     );
   }
   const identity = identityOf(leaf);
   if (identity?.role !== "manager")
-    throw refuse(
+    throw authError(
       "its certificate is not a manager certificate; join through the address of a manager",
     );
-  return found.pem;
+  return rootCa.pem;
 }
 
 /**
@@ -283,10 +283,10 @@ export function openSocket(
  * renews its certificate once the cluster has a leader. A wrong clock on this host can also cause the error; askTime()
  * detects that case.
  */
-function expired(addr: string, ended: CertificateExpiry): ClusterError {
+function expiredCertificateError(addr: string, expiry: CertificateExpiry): ClusterError {
   return new ClusterError(
     "unavailable",
-    `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeExpiry(ended)})`,
+    `Cannot use the manager at ${addr} yet: its certificate has expired and has not been renewed (${describeExpiry(expiry)})`,
     { retry: "later", details: { [EXPIRED]: true } },
   );
 }
@@ -321,7 +321,7 @@ function presentedChain(socket: TLSSocket): X509Certificate[] {
   let next: Partial<DetailedPeerCertificate> | undefined | null = socket.getPeerCertificate(true);
   while (next?.raw && chain.length < CHAIN_MAX) {
     const certificate = new X509Certificate(next.raw);
-    if (chain.some((known) => known.fingerprint256 === certificate.fingerprint256)) break;
+    if (chain.some((seen) => seen.fingerprint256 === certificate.fingerprint256)) break;
     chain.push(certificate);
     next = next.issuerCertificate;
   }

@@ -121,17 +121,17 @@ export function isConnectionControl(payload: Uint8Array): boolean {
 }
 
 /**
- * Returns the name of an encoded one-way message without decoding its body. Returns `part` for a fragment of a large
- * message, and undefined for any other message. Names longer than 31 bytes are not recognized, but no one-way message
- * has such a name.
+ * Returns the name of an encoded one-way message (note) without decoding its body. Returns `part` for a fragment of a
+ * large message, and undefined for any other message. It reads only names of up to 31 bytes, which covers all existing
+ * notes.
  */
 export function nameOfNote(payload: Uint8Array): string | undefined {
   const kind = KINDS[payload[1] ?? KINDS.length];
   if (kind === "part") return kind;
   // A fixstr has its length, at most 31, in the low five bits of its first byte. Source: MessagePack specification.
-  const head = payload[2] ?? 0;
-  if (kind !== "note" || head >> 5 !== 0b101) return undefined;
-  return Buffer.from(payload.subarray(3, 3 + (head & 31))).toString("latin1");
+  const header = payload[2] ?? 0;
+  if (kind !== "note" || header >> 5 !== 0b101) return undefined;
+  return Buffer.from(payload.subarray(3, 3 + (header & 31))).toString("latin1");
 }
 
 /**
@@ -139,11 +139,11 @@ export function nameOfNote(payload: Uint8Array): string | undefined {
  * peer.
  */
 export function encodePartHead(isLast: boolean, byteCount: number): Uint8Array {
-  const head = Buffer.allocUnsafe(PART_HEAD_BYTES);
+  const header = Buffer.allocUnsafe(PART_HEAD_BYTES);
   // A fixarray of three elements: the kind, a boolean and a bin32. Source: MessagePack specification.
-  head.set([0x93, KIND_NUMBERS.part, isLast ? 0xc3 : 0xc2, 0xc6]);
-  head.writeUInt32BE(byteCount, 4);
-  return head;
+  header.set([0x93, KIND_NUMBERS.part, isLast ? 0xc3 : 0xc2, 0xc6]);
+  header.writeUInt32BE(byteCount, 4);
+  return header;
 }
 const PART_HEAD_BYTES = 8;
 
@@ -155,8 +155,8 @@ const encodedNotes = new WeakMap<object, Uint8Array>();
  * body afterwards.
  */
 export function encodeNote(note: string, body: object): Uint8Array {
-  const known = encodedNotes.get(body);
-  if (known) return known;
+  const cached = encodedNotes.get(body);
+  if (cached) return cached;
   const payload = encodeMessage({ kind: "note", note, body });
   if (note === BROADCAST_NOTE) encodedNotes.set(body, payload);
   return payload;
@@ -185,8 +185,8 @@ function readMessage(
 ): RpcMessage | OversizedRequest | undefined {
   const parts: unknown = packr.unpack(payload);
   if (!Array.isArray(parts)) return undefined;
-  const [number, first, second, third, fourth] = parts as unknown[];
-  const kind = typeof number === "number" ? KINDS[number] : undefined;
+  const [kindNumber, first, second, third, fourth] = parts as unknown[];
+  const kind = typeof kindNumber === "number" ? KINDS[kindNumber] : undefined;
   switch (kind) {
     case "hello":
       return isCount(first)

@@ -2,10 +2,11 @@
  * Runs an RPC channel (channel.ts) over a TLS socket. Client and server use the same code.
  *
  * 1. Messages arrive in the order in which they were queued. The exception is large one-way messages, such as task
- *    assignments, which have a lower priority so that they never delay heartbeats. A one-way message is either sent
- *    completely or dropped.
- * 2. The connection closes if the peer stops sending keepalives (keepalive.ts).
- * 3. A connection can be handed over once to a relay (relay.ts), which then forwards the peer's messages to the leader.
+ *    assignments. They have a lower priority, so that they never delay heartbeats.
+ * 2. A one-way message is either sent completely or dropped.
+ * 3. The connection closes if the peer stops sending keepalives (keepalive.ts).
+ * 4. A follower manager can hand a connection over to its relay (relay.ts), once. The relay then forwards the peer's
+ *    messages to the leader.
  *
  * This layer does not reconnect (pool.ts does) or retransmit. An interrupted request may or may not have run.
  */
@@ -48,44 +49,41 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
    * A callback that is set once a relay has taken over the connection. The peer's messages are then passed to it, still
    * encoded, instead of to the local handlers.
    */
-  let taker: ((payload: Uint8Array) => void) | undefined;
+  let relayHandler: ((payload: Uint8Array) => void) | undefined;
 
   const writer = createWriter(
     socket,
-    () => exchange.connection.level >= CHUNKED_MESSAGES_LEVEL,
+    () => channel.connection.level >= CHUNKED_MESSAGES_LEVEL,
     options.queueBytesMax,
   );
-  const silence = startKeepalive({
+  const keepalive = startKeepalive({
     tickMs: options.tickMs,
     onTick: () => writer.addIfIdle(encodeMessage({ kind: "ping" })),
     onSilent: (ticks) => {
-      exchange.close(
-        `keepalive timeout: the peer sent nothing for ${ticks} s`,
-        "keepalive-timeout",
-      );
+      channel.close(`keepalive timeout: the peer sent nothing for ${ticks} s`, "keepalive-timeout");
       socket.destroy();
     },
   });
-  const exchange = createRpcChannel({
+  const channel = createRpcChannel({
     ...options,
     writer,
     bytesMax,
     localAddress: socket.localAddress,
-    setTick: silence.setTick,
-    onEnd: silence.stop,
+    setTick: keepalive.setTick,
+    onEnd: keepalive.stop,
   });
-  const { connection, opened, refuse, close } = exchange;
-  const handOver: HandOver = (take) => {
-    taker = take;
+  const { connection, opened, refuse, close } = channel;
+  const handOver: HandOver = (onMessage) => {
+    relayHandler = onMessage;
     return (payload, isBulk) => {
-      if (exchange.isClosed || !writer.hasCapacity(payload)) return false;
+      if (channel.isClosed || !writer.hasCapacity(payload)) return false;
       writer.add(payload, isBulk);
       return true;
     };
   };
 
   socket.on("data", (chunk: Uint8Array) => {
-    silence.heard();
+    keepalive.heard();
     options.onBytes?.(chunk.length);
     let payloads: Uint8Array[];
     try {
@@ -96,9 +94,9 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
       return;
     }
     for (const payload of payloads) {
-      if (exchange.isClosed) return;
-      if (taker && !isConnectionControl(payload)) taker(payload);
-      else exchange.take(payload);
+      if (channel.isClosed) return;
+      if (relayHandler && !isConnectionControl(payload)) relayHandler(payload);
+      else channel.take(payload);
     }
   });
   socket.on("error", (error) => close(describe(error)));

@@ -40,7 +40,8 @@ export type NoteDeclaration = {
 };
 
 /**
- * A read-only request that the leader sends to many nodes over their existing connections. Only managers may call it.
+ * Declares a read-only request that the leader sends to many nodes over their existing connections. Only managers may
+ * call it.
  */
 export type NodeQueryDeclaration = {
   params: z.ZodObject;
@@ -48,7 +49,7 @@ export type NodeQueryDeclaration = {
   result: z.ZodType<object>;
   /** How long the leader waits for each node. */
   timeoutMs: number;
-  /** The name of the response field that wraps the result on the wire. New queries should omit it. */
+  /** If set, the result is sent as `{ [envelope]: result }` instead of directly. New queries should not use this. */
   envelope?: string;
   /**
    * Declares a manager method that runs this query on all nodes and returns the list of results. The caller can pass

@@ -16,9 +16,9 @@ export function encodeFrameHead(payloadBytes: number): Uint8Array {
     payloadBytes <= FRAME_BYTES_MAX,
     `An RPC frame of ${payloadBytes} bytes exceeds the size limit`,
   );
-  const head = new Uint8Array(FRAME_HEAD_BYTES);
-  new DataView(head.buffer).setUint32(0, payloadBytes);
-  return head;
+  const header = new Uint8Array(FRAME_HEAD_BYTES);
+  new DataView(header.buffer).setUint32(0, payloadBytes);
+  return header;
 }
 
 export type FrameDecoder = {
@@ -38,7 +38,7 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
   let chunks: Uint8Array[] = [];
   let size = 0;
   /** How many bytes must be buffered before decoding can continue. */
-  let wanted = FRAME_HEAD_BYTES;
+  let neededBytes = FRAME_HEAD_BYTES;
 
   const join = () => {
     const only = chunks[0];
@@ -50,23 +50,23 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
     push: (chunk) => {
       if (chunk.length > 0) chunks.push(chunk);
       size += chunk.length;
-      if (size < wanted) return [];
+      if (size < neededBytes) return [];
       const payloads: Uint8Array[] = [];
       const all = join();
       const view = new DataView(all.buffer, all.byteOffset, all.byteLength);
       let offset = 0;
       for (;;) {
         const rest = all.length - offset;
-        wanted = FRAME_HEAD_BYTES;
-        if (rest < wanted) break;
+        neededBytes = FRAME_HEAD_BYTES;
+        if (rest < neededBytes) break;
         const length = view.getUint32(offset);
         if (length > limit) {
           throw new RangeError(`Cannot read a message of ${length} bytes: the limit is ${limit}`);
         }
-        wanted += length;
-        if (rest < wanted) break;
-        payloads.push(all.subarray(offset + FRAME_HEAD_BYTES, offset + wanted));
-        offset += wanted;
+        neededBytes += length;
+        if (rest < neededBytes) break;
+        payloads.push(all.subarray(offset + FRAME_HEAD_BYTES, offset + neededBytes));
+        offset += neededBytes;
       }
       const rest = all.subarray(offset);
       chunks = rest.length > 0 ? [rest] : [];

@@ -41,25 +41,25 @@ export function startKeepalive(options: {
   onSilent(ticks: number): void;
 }): Keepalive {
   let tickMs = options.tickMs ?? TICK_MS;
-  let silentTicks = 0;
+  let missedTicks = 0;
   let isStopped = false;
   const tick = () => {
-    if (silentTicks >= MISSED_TICKS_MAX) {
-      options.onSilent(silentTicks);
+    if (missedTicks >= MISSED_TICKS_MAX) {
+      options.onSilent(missedTicks);
       return;
     }
-    silentTicks++;
+    missedTicks++;
     options.onTick();
   };
   let timer = setInterval(tick, tickMs);
   return {
     heard: () => {
-      silentTicks = 0;
+      missedTicks = 0;
     },
     setTick: (ms) => {
       if (ms === tickMs || isStopped) return;
       tickMs = ms;
-      silentTicks = 0;
+      missedTicks = 0;
       clearInterval(timer);
       timer = setInterval(tick, ms);
     },

@@ -111,8 +111,8 @@ const PROTOCOL_METHODS = {
   },
   /**
    * Asks a host that is joining as a manager to open a test listener. The calling manager then connects to it to verify
-   * that the host is reachable (agent/manager/probe-joiner.ts). The result holds the listener's address and a nonce
-   * (`word`) that the host sends on each test connection. Version 0.1.0 lacks this method.
+   * that the host is reachable (agent/manager/probe-joiner.ts). In the result, `addr` is the listener's address, and
+   * `word` is a nonce that the host sends on each test connection. Version 0.1.0 lacks this method.
    */
   "join-listen": {
     role: "manager",
@@ -164,8 +164,8 @@ const PROTOCOL_METHODS = {
     result: returns<SessionOpened>(),
   },
   /**
-   * Returns the hash of this manager's replicated state at Raft index `index`, so that managers can compare their
-   * states. The log entry at `index` is the one that triggers the hashing. The call waits until that entry is applied.
+   * Returns the hash of this manager's replicated state, so that managers can compare their states. `index` is the Raft
+   * entry that requested the check. The call waits until that entry is applied, and returns the hash as of that entry.
    */
   "state-digest": {
     role: "manager",
@@ -181,8 +181,11 @@ const PROTOCOL_METHODS = {
   heartbeat: {
     role: "worker",
     params: z.object({ sessionId: shortText }),
-    // `managers` is empty if the list is unchanged. `named` lists the Raft members. `generation` is the sequence number
-    // of the last assignment update sent to the node. Managers on version 0.1.0 omit `named` and `generation`.
+    // The result has these fields:
+    // - `managers`: the managers' addresses, or an empty list if they are unchanged.
+    // - `named`: the IDs of the Raft members.
+    // - `generation`: the sequence number of the last assignment update sent to the node.
+    // Managers on version 0.1.0 omit `named` and `generation`.
     result: returns<{ managers: ManagerAddress[]; named?: NamedManagers; generation?: number }>(),
   },
   "report-status": {
@@ -372,8 +375,9 @@ const NOTE_TABLE = {
     body: z.object({ sessionId: shortText, generation: count }),
   },
   /**
-   * Sent between nodes while no manager is reachable. It lists the sender's ready tasks, and its tasks that have
-   * started but are not listening yet (agent/node/offline/peer-health.ts).
+   * Sent between nodes while no manager is reachable (agent/node/offline/peer-health.ts). `taskIds` lists the sender's
+   * tasks that are ready for traffic. `awaitingIds` lists its tasks that have started but are not listening on their
+   * ports yet.
    */
   serving: {
     role: "worker",
@@ -392,20 +396,22 @@ const NOTE_TABLE = {
   "relay-down": { role: "manager", body: relayedDown },
   "relay-down-bulk": { role: "manager", body: relayedDown, isBulk: true },
   /**
-   * Closes the connection of the relayed node `id`. Either the leader or the relaying manager may send it. It is sent
-   * at the lowest (bulk) priority, so that it cannot overtake that node's last message.
+   * Tells the receiver to close the connection of the relayed node `id`. Either the leader or the relaying manager may
+   * send it. It has low priority (`isBulk`), so that it cannot overtake that node's last message.
    */
   "relay-end": { role: "manager", body: z.object({ id: count, reason: text }), isBulk: true },
   /** Leader to relaying manager: sets the keepalive interval on that manager's connection to node `id`. */
   "relay-tick": { role: "manager", body: z.object({ id: count, tickMs: z.number().positive() }) },
   /**
-   * A keepalive that a relaying manager sends to the leader several times a second. If it stops arriving, the leader
-   * assumes that the relay has failed. The relayed nodes are then not marked down for missed heartbeats.
+   * A keepalive that a follower manager sends to the leader several times a second while it relays node sessions. If
+   * the keepalives stop, the leader assumes that this manager has failed, and does not mark its nodes down for missed
+   * heartbeats.
    */
   "relay-alive": { role: "manager", body: nothing },
 
   // The `logs-*` messages are the log protocol of releases up to 0.2.0, in which the leader relays logs between a
-  // manager and a node. `stream` is a number that the opening side chooses, unique per connection.
+  // manager and a node. `stream` identifies a log stream within the connection, and is chosen by the side that opens
+  // the stream.
   "logs-open": { role: "manager", body: z.object({ stream: count, open: logOpen }) },
   /** Adds more tasks on the same node to an open log stream. */
   "logs-more": { role: "manager", body: z.object({ stream: count, tasks: logTasks }) },

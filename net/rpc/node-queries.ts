@@ -9,8 +9,8 @@ import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.
 
 export const NODE_QUERIES = {
   /**
-   * Returns the resource usage of the host and its tasks. If `past` is "host" or a task ID, the result also includes
-   * the usage history of the host or that task.
+   * Returns the resource usage of the host and its tasks. To also get a usage history, set `past` to "host" or to a
+   * task ID.
    */
   "use-here": {
     params: z.object({ past: shortText.exactOptional() }),

@@ -62,9 +62,9 @@ export type RpcConnection = {
 };
 
 /**
- * Redirects all further messages from the peer, still encoded, to `take`. Returns a function that sends an encoded
+ * Redirects all further messages from the peer, still encoded, to `onMessage`. Returns a function that sends an encoded
  * message to the peer. That function returns false if the queue is full or the connection is closed.
  */
 export type HandOver = (
-  take: (message: Uint8Array) => void,
+  onMessage: (message: Uint8Array) => void,
 ) => (message: Uint8Array, isBulk: boolean) => boolean;

@@ -89,7 +89,7 @@ type Peer = {
   /** The next connection attempt, which requests wait for during the back-off. */
   nextAttempt?: Promise<RpcConnection>;
   /** The number of requests in flight. */
-  askingCount: number;
+  requestCount: number;
   idleTimer?: Timer;
   /** Callbacks that send the queued one-way messages once the peer is connected. */
   waiting: ((connection: RpcConnection) => void)[];
@@ -107,7 +107,7 @@ export function createPool(options: PoolOptions): RpcPool {
   const peers = new Map<string, Peer>();
   let isClosed = false;
 
-  const forget = (peer: Peer) => {
+  const removePeer = (peer: Peer) => {
     peers.delete(peer.nodeId);
     clearTimeout(peer.idleTimer);
     takeQueuedNotes(peer);
@@ -115,13 +115,13 @@ export function createPool(options: PoolOptions): RpcPool {
   };
 
   const peerAt = (nodeId: string, addr: string): Peer => {
-    const known = peers.get(nodeId);
-    if (known?.addr === addr) return known;
+    const existing = peers.get(nodeId);
+    if (existing?.addr === addr) return existing;
     // The peer has a new address, so discard the old connection and back-off.
-    if (known) forget(known);
+    if (existing) removePeer(existing);
     if (peers.size >= PEERS_MAX) {
       const [oldest] = peers.values();
-      if (oldest) forget(oldest);
+      if (oldest) removePeer(oldest);
     }
     const peer = newPeer(nodeId, addr);
     peers.set(nodeId, peer);
@@ -176,7 +176,7 @@ export function createPool(options: PoolOptions): RpcPool {
   };
 
   /** Returns the connection attempt in progress, or starts one. */
-  const reach = (peer: Peer): Promise<RpcConnection> => {
+  const ensureAttempt = (peer: Peer): Promise<RpcConnection> => {
     if (peer.attempt) return peer.attempt;
     const attempt = open(peer);
     peer.attempt = attempt;
@@ -188,31 +188,31 @@ export function createPool(options: PoolOptions): RpcPool {
     return attempt;
   };
 
-  const reachAfter = async (peer: Peer, waitMs: number): Promise<RpcConnection> => {
+  const attemptAfter = async (peer: Peer, waitMs: number): Promise<RpcConnection> => {
     await Bun.sleep(waitMs);
     delete peer.nextAttempt;
     if (!isCurrent(peer)) throw obsoleteAttemptError(peer);
-    return peer.connection ?? reach(peer);
+    return peer.connection ?? ensureAttempt(peer);
   };
 
   /**
    * Returns the connection attempt that a request should wait for: the current attempt, or the next one after the
-   * back-off. All waiting requests share one promise and one timer. With separate timers, a late timer could start an
-   * extra attempt right after the first one failed.
+   * back-off. All waiting requests share one timer. If each had its own, a timer that fired late could start an extra
+   * attempt right after a failed one.
    */
   const connectionTo = (peer: Peer): Promise<RpcConnection> => {
     const waitMs = peer.requestRetryAtMs - performance.now();
-    if (peer.attempt || (!peer.nextAttempt && waitMs <= 0)) return reach(peer);
-    peer.nextAttempt ??= reachAfter(peer, waitMs);
+    if (peer.attempt || (!peer.nextAttempt && waitMs <= 0)) return ensureAttempt(peer);
+    peer.nextAttempt ??= attemptAfter(peer, waitMs);
     return peer.nextAttempt;
   };
 
-  const rest = (peer: Peer) => {
+  const startIdleTimer = (peer: Peer) => {
     clearTimeout(peer.idleTimer);
     const idleMs = options.idleMs?.();
     if (idleMs === undefined || !isCurrent(peer)) return;
     peer.idleTimer = setTimeout(() => {
-      if (peer.askingCount === 0 && isCurrent(peer)) forget(peer);
+      if (peer.requestCount === 0 && isCurrent(peer)) removePeer(peer);
     }, idleMs);
   };
 
@@ -226,36 +226,36 @@ export function createPool(options: PoolOptions): RpcPool {
         return isQueued;
       }
       if (!peer.attempt && performance.now() < peer.retryAtMs) return false;
-      void reach(peer);
+      void ensureAttempt(peer);
       const sizeBytes = "data" in body ? body.data.length : 0;
       return queueNote(peer, sizeBytes, (connection) => void connection.note(note, body));
     },
     request: async (nodeId, addr, method, params, { timeoutMs = 10_000 } = {}) => {
       if (isClosed) throw new ClusterError("unavailable", "This node is shutting down");
-      const endsAtMs = performance.now() + timeoutMs;
+      const deadlineMs = performance.now() + timeoutMs;
       const peer = peerAt(nodeId, addr);
-      peer.askingCount++;
+      peer.requestCount++;
       try {
-        const late = () => requestTimeoutError(peer, timeoutMs);
+        const createTimeoutError = () => requestTimeoutError(peer, timeoutMs);
         const connection =
-          peer.connection ?? (await withTimeout(connectionTo(peer), timeoutMs, late));
+          peer.connection ?? (await withTimeout(connectionTo(peer), timeoutMs, createTimeoutError));
         return await connection.request(method, params, {
-          timeoutMs: Math.max(1, endsAtMs - performance.now()),
+          timeoutMs: Math.max(1, deadlineMs - performance.now()),
         });
       } finally {
-        peer.askingCount--;
-        rest(peer);
+        peer.requestCount--;
+        startIdleTimer(peer);
       }
     },
     retain: (nodeIds) => {
-      for (const peer of peers.values()) if (!nodeIds.includes(peer.nodeId)) forget(peer);
+      for (const peer of peers.values()) if (!nodeIds.includes(peer.nodeId)) removePeer(peer);
     },
     reset: () => {
-      for (const peer of peers.values()) forget(peer);
+      for (const peer of peers.values()) removePeer(peer);
     },
     close: () => {
       isClosed = true;
-      for (const peer of peers.values()) forget(peer);
+      for (const peer of peers.values()) removePeer(peer);
     },
   };
 }
@@ -264,7 +264,7 @@ function newPeer(nodeId: string, addr: string): Peer {
   return {
     nodeId,
     addr,
-    askingCount: 0,
+    requestCount: 0,
     waiting: [],
     waitingBytes: 0,
     failures: 0,

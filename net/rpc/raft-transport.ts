@@ -11,8 +11,8 @@ import { FIRST_LEVEL } from "../../core/store/levels.ts";
 import type { RaftTransportSettings, RaftTransport } from "../../core/threads/protocol.ts";
 import { createPool } from "./pool.ts";
 
-/** Creates the Raft thread's transport. `failed` is called when a message to a peer may not have been delivered. */
-export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTransport {
+/** Creates the Raft thread's transport. `onFailure` is called when a message to a peer may not have been delivered. */
+export function createRaftTransport(onFailure: (nodeId: NodeId) => void): RaftTransport {
   let settings: RaftTransportSettings | undefined;
   let addresses = new Map<NodeId, string>();
   const pool = createPool({
@@ -21,7 +21,7 @@ export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTrans
       return settings.tls;
     },
     minLevel: () => settings?.level ?? FIRST_LEVEL,
-    onUnreachable: failed,
+    onUnreachable: onFailure,
   });
   return {
     configure: (next) => {
@@ -37,7 +37,7 @@ export function createRaftTransport(failed: (nodeId: NodeId) => void): RaftTrans
     send: (to, data) => {
       const addr = addresses.get(to);
       if (addr === undefined) return false;
-      if (!pool.note(to, addr, "raft", { data })) failed(to);
+      if (!pool.note(to, addr, "raft", { data })) onFailure(to);
       return true;
     },
     close: () => pool.close(),

@@ -4,8 +4,10 @@
  * once per relay.
  *
  * When the leader changes or the connection to it closes, the relayed sessions end. The nodes reconnect to this manager
- * and wait for the next leader, which spares the new leader a flood of TLS handshakes. Sessions do not end merely
- * because this manager no longer knows who leads, since the fault may be its own: a partition or a full disk.
+ * and wait for the next leader, which spares the new leader a flood of TLS handshakes.
+ *
+ * The sessions continue if this manager merely loses track of who the leader is. The cause may be local, such as a
+ * partition or a full disk.
  */
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
@@ -17,9 +19,9 @@ import type { RpcConnection } from "./peer.ts";
 /** The send queue limit between managers. It must hold the assignments and configs of hundreds of nodes at once. */
 export const RELAY_QUEUE_BYTES_MAX = 256 * 1024 * 1024;
 /**
- * How long a node's session request waits for this manager to connect to a leader. The wait is short because the node's
- * heartbeat timeout may still be running on a leader that this manager cannot reach. That timeout is 4 s by default,
- * and up to 2 s of it have already passed.
+ * How long a node's session request waits for this manager to connect to a leader. The wait is short, so that the node
+ * has time to try another manager. A leader that this manager cannot reach marks the node down after 4 s by default,
+ * and up to 2 s of that time have already passed.
  */
 const LEADER_WAIT_MS = 800;
 const ALIVE_PERIOD_MS = 400;
@@ -51,7 +53,7 @@ export type Relay = {
 };
 
 /** The connection to the leader and the nodes that are relayed over it. */
-type Trunk = { connection: RpcConnection; nodes: Map<number, Node>; timer: Timer };
+type LeaderLink = { connection: RpcConnection; nodes: Map<number, Node>; timer: Timer };
 type Node = {
   connection: RpcConnection;
   send(message: Uint8Array, isBulk: boolean): boolean;
@@ -67,29 +69,29 @@ export function createRelay(options: {
   notLeader(): ClusterError;
 }): Relay {
   let leader: ManagerAddress | undefined;
-  let trunk: Trunk | undefined;
+  let link: LeaderLink | undefined;
   let isStopped = false;
   /** The leader that the retry loop is currently connecting to. */
-  let reached: ManagerAddress | undefined;
+  let connectingTo: ManagerAddress | undefined;
   /** True if the leader rejected the relay because it runs an older version that does not support relaying. */
   let isRefused = false;
   let nextId = 1;
   /** Callbacks that wake the nodes waiting for a leader. */
   const waiting = new Set<() => void>();
 
-  const lose = (lost: Trunk) => {
-    clearInterval(lost.timer);
-    if (trunk === lost) trunk = undefined;
-    lost.connection.close();
-    for (const { connection, sessionId } of lost.nodes.values()) {
+  const closeLink = (closing: LeaderLink) => {
+    clearInterval(closing.timer);
+    if (link === closing) link = undefined;
+    closing.connection.close();
+    for (const { connection, sessionId } of closing.nodes.values()) {
       if (sessionId !== undefined) {
         connection.note("session-end", { sessionId, reason: LEADER_LOST });
       }
       connection.close();
     }
-    lost.nodes.clear();
+    closing.nodes.clear();
   };
-  const begin = async (target: ManagerAddress) => {
+  const openLink = async (target: ManagerAddress) => {
     const connection = await options.connect(target);
     try {
       await connection.request("relay-begin", {});
@@ -103,22 +105,22 @@ export function createRelay(options: {
       return;
     }
     const timer = setInterval(() => connection.note("relay-alive", {}), ALIVE_PERIOD_MS);
-    const begun: Trunk = { connection, nodes, timer };
-    trunk = begun;
+    const opened: LeaderLink = { connection, nodes, timer };
+    link = opened;
     isRefused = false;
     connection.onClose(() => {
-      lose(begun);
-      reach(target).catch(crash);
+      closeLink(opened);
+      connectWithRetry(target).catch(crash);
     });
     for (const resolve of waiting) resolve();
   };
   /** Retries the connection for as long as `target` remains the leader. */
-  const reach = async (target: ManagerAddress) => {
-    if (reached === target) return;
-    reached = target;
-    for (let tries = 0; !isStopped && leader === target && !trunk; tries++) {
+  const connectWithRetry = async (target: ManagerAddress) => {
+    if (connectingTo === target) return;
+    connectingTo = target;
+    for (let tries = 0; !isStopped && leader === target && !link; tries++) {
       try {
-        await begin(target);
+        await openLink(target);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         if (leader !== target) break;
@@ -130,84 +132,85 @@ export function createRelay(options: {
         await Bun.sleep(backOffMs(tries, RETRY_MS_MIN, RETRY_MS_MAX));
       }
     }
-    if (reached === target) reached = undefined;
+    if (connectingTo === target) connectingTo = undefined;
   };
-  const trunkSoon = async (): Promise<Trunk | undefined> => {
-    if (trunk || isStopped || isRefused) return trunk;
+  const waitForLink = async (): Promise<LeaderLink | undefined> => {
+    if (link || isStopped || isRefused) return link;
     const { promise, resolve } = Promise.withResolvers<void>();
     waiting.add(resolve);
     const timer = setTimeout(resolve, LEADER_WAIT_MS);
     await promise;
     clearTimeout(timer);
     waiting.delete(resolve);
-    return trunk;
+    return link;
   };
 
-  const rest = () => {
+  const pause = () => {
     leader = undefined;
-    if (trunk) lose(trunk);
+    if (link) closeLink(link);
   };
 
   return {
     follow: (next) => {
       if (next.nodeId === leader?.nodeId && next.addr === leader.addr) {
         // The leader may have been upgraded since it last rejected the relay.
-        if (isRefused) reach(leader).catch(crash);
+        if (isRefused) connectWithRetry(leader).catch(crash);
         return;
       }
-      rest();
+      pause();
       leader = next;
       isRefused = false;
-      reach(next).catch(crash);
+      connectWithRetry(next).catch(crash);
     },
-    rest,
+    rest: pause,
     open: async (params, connection) => {
-      let isGone = false;
+      let isDisconnected = false;
       connection.onClose(() => {
-        isGone = true;
+        isDisconnected = true;
       });
-      const by = connection.handOver ? await trunkSoon() : undefined;
+      const leaderLink = connection.handOver ? await waitForLink() : undefined;
       // Give up if the node disconnected while waiting for the leader. It may have opened a session elsewhere since,
       // which this request must not replace.
-      if (isGone)
+      if (isDisconnected)
         throw new ClusterError(
           "unavailable",
           "The node disconnected before its session could be relayed to the leader",
         );
       const { nodeId, clusterId, role, certificate, address } = connection.peer;
-      if (!by || !connection.handOver || !nodeId || !clusterId || !role) throw options.notLeader();
+      if (!leaderLink || !connection.handOver || !nodeId || !clusterId || !role)
+        throw options.notLeader();
       const id = nextId++;
-      const up = (message: Uint8Array) => {
+      const forwardToLeader = (message: Uint8Array) => {
         const name = nameOfNote(message);
         const isBulk = name === "part" || isBulkNote(name ?? "");
         const note = isBulk ? "relay-up-bulk" : "relay-up";
-        if (!by.connection.note(note, { id, message })) connection.close();
+        if (!leaderLink.connection.note(note, { id, message })) connection.close();
       };
-      const node: Node = { connection, send: connection.handOver(up) };
-      by.nodes.set(id, node);
+      const node: Node = { connection, send: connection.handOver(forwardToLeader) };
+      leaderLink.nodes.set(id, node);
       connection.onClose((reason) => {
-        if (by.nodes.delete(id)) by.connection.note("relay-end", { id, reason });
+        if (leaderLink.nodes.delete(id)) leaderLink.connection.note("relay-end", { id, reason });
       });
       try {
         const { level, peerAheadMs } = connection;
-        const answer = await by.connection.request("relay-open", {
+        const result = await leaderLink.connection.request("relay-open", {
           id,
           peer: { nodeId, clusterId, role, address, ...(certificate ? { certificate } : {}) },
           level,
           ...(peerAheadMs === undefined ? {} : { aheadMs: peerAheadMs }),
           open: params,
         });
-        node.sessionId = answer.sessionId;
-        return { ...answer, isRelayed: true };
+        node.sessionId = result.sessionId;
+        return { ...result, isRelayed: true };
       } catch (error) {
-        by.nodes.delete(id);
+        leaderLink.nodes.delete(id);
         setTimeout(() => connection.close(), REFUSED_CLOSE_MS);
         throw error;
       }
     },
     stop: () => {
       isStopped = true;
-      rest();
+      pause();
       for (const resolve of waiting) resolve();
     },
   };
@@ -224,7 +227,7 @@ function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
     nodes.delete(id);
     node?.connection.close();
   };
-  const down = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
+  const forwardToNodes = (isBulk: boolean) => (body: { ids: number[]; message: Uint8Array }) => {
     for (const id of body.ids) {
       const node = nodes.get(id);
       // If the node's send queue is full, disconnect the node. After missing a message, it needs a new session to
@@ -232,8 +235,8 @@ function routeLeaderNotes(connection: RpcConnection): Map<number, Node> {
       if (node && !node.send(body.message, isBulk)) node.connection.close();
     }
   };
-  connection.onNote("relay-down", down(false));
-  connection.onNote("relay-down-bulk", down(true));
+  connection.onNote("relay-down", forwardToNodes(false));
+  connection.onNote("relay-down-bulk", forwardToNodes(true));
   connection.onNote("relay-end", ({ id }) => drop(id));
   connection.onNote("relay-tick", ({ id, tickMs }) => nodes.get(id)?.connection.setTick(tickMs));
   return nodes;

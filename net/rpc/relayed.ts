@@ -26,25 +26,25 @@ export type Relayed = {
   /** Returns, for each relaying manager, how many nodes it relays and whether it is unresponsive (`isSilent`). */
   loads(): { managerId: NodeId | undefined; count: number; isSilent: boolean }[];
   /** Closes the matching connections and sends `reason` to their peers. */
-  end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
+  end(matches: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   stop(): void;
 };
 
 /**
  * The leader's state for one manager that relays node sessions. `nodes` holds the channels of the relayed nodes.
- * `silentLooks` counts the liveness checks since the manager's last keepalive.
+ * `missedChecks` counts the liveness checks since the manager's last keepalive.
  */
-type RelayState = { nodes: Map<number, RpcChannel>; silentLooks: number };
+type RelayState = { nodes: Map<number, RpcChannel>; missedChecks: number };
 
-function isSilent({ silentLooks }: RelayState): boolean {
-  return silentLooks > MISSED_CHECKS_MAX;
+function isSilent({ missedChecks }: RelayState): boolean {
+  return missedChecks > MISSED_CHECKS_MAX;
 }
 
 /**
- * Maps a node's relayed connection to its route. `by` is the connection to the manager that relays it, and `id`
+ * Maps a node's relayed connection to its route. `relay` is the connection to the manager that relays it, and `id`
  * identifies the node on that connection.
  */
-const relayRoutes = new WeakMap<RpcConnection, { by: RpcConnection; id: number }>();
+const relayRoutes = new WeakMap<RpcConnection, { relay: RpcConnection; id: number }>();
 
 export function isRelayed(connection: RpcConnection): boolean {
   return relayRoutes.has(connection);
@@ -62,19 +62,19 @@ export function noteToAll<N extends RpcNote>(
   const failed: RpcConnection[] = [];
   const groups = new Map<RpcConnection, { ids: number[]; members: RpcConnection[] }>();
   for (const connection of connections) {
-    const way = relayRoutes.get(connection);
-    if (way) {
-      const group = groups.get(way.by) ?? { ids: [], members: [] };
-      groups.set(way.by, group);
-      group.ids.push(way.id);
+    const route = relayRoutes.get(connection);
+    if (route) {
+      const group = groups.get(route.relay) ?? { ids: [], members: [] };
+      groups.set(route.relay, group);
+      group.ids.push(route.id);
       group.members.push(connection);
     } else if (!connection.note(note, body)) failed.push(connection);
   }
   if (groups.size === 0) return failed;
   const message = encodeNote(note, body);
-  const down = isBulkNote(note) ? "relay-down-bulk" : "relay-down";
-  for (const [by, { ids, members }] of groups) {
-    if (!by.note(down, { ids, message })) failed.push(...members);
+  const relayNote = isBulkNote(note) ? "relay-down-bulk" : "relay-down";
+  for (const [relay, { ids, members }] of groups) {
+    if (!relay.note(relayNote, { ids, message })) failed.push(...members);
   }
   return failed;
 }
@@ -90,46 +90,49 @@ export function createRelayed(options: {
   serving(): Omit<ServingOptions, "answer">;
   onSilent(nodes: RpcConnection[]): void;
 }): Relayed {
-  const bringers = new Map<RpcConnection, RelayState>();
-  const spare = ({ nodes }: RelayState) => {
+  const relays = new Map<RpcConnection, RelayState>();
+  const reportUnresponsive = ({ nodes }: RelayState) => {
     if (nodes.size === 0) return;
     options.onSilent([...nodes.values()].map(({ connection }) => connection));
   };
   const timer = setInterval(() => {
-    for (const bringer of bringers.values()) {
-      bringer.silentLooks += 1;
-      if (isSilent(bringer)) spare(bringer);
+    for (const state of relays.values()) {
+      state.missedChecks += 1;
+      if (isSilent(state)) reportUnresponsive(state);
     }
   }, RELAY_CHECK_MS);
 
-  const open = (by: RpcConnection, nodes: RelayState["nodes"], params: OpenParams) => {
+  const open = (relay: RpcConnection, nodes: RelayState["nodes"], params: OpenParams) => {
     const { id, peer, level, aheadMs } = params;
-    const writer = writerOver(by, id, (reason) => exchange.close(reason));
-    const exchange: RpcChannel = createRpcChannel({
+    const writer = createRelayWriter(relay, id, (reason) => channel.close(reason));
+    const channel: RpcChannel = createRpcChannel({
       ...options.serving(),
       peer,
       side: "server",
       writer,
       bytesMax: FRAME_BYTES_MAX_WORKER,
       known: { level, ...(aheadMs === undefined ? {} : { aheadMs }) },
-      setTick: (tickMs) => void by.note("relay-tick", { id, tickMs }),
+      setTick: (tickMs) => void relay.note("relay-tick", { id, tickMs }),
       onEnd: () => nodes.delete(id),
     });
-    relayRoutes.set(exchange.connection, { by, id });
-    nodes.set(id, exchange);
+    relayRoutes.set(channel.connection, { relay, id });
+    nodes.set(id, channel);
     /**
      * Closes the node's channel after its session was rejected. It sends no `relay-end` message, because the relaying
      * manager must keep the node connected long enough to forward the error.
      */
     const refuse = () => {
       writer.forget();
-      exchange.close("the node's session was rejected");
+      channel.close("the node's session was rejected");
     };
-    return { exchange, refuse };
+    return { channel, refuse };
   };
 
-  const take = ({ id, message }: RpcNotes["relay-up"]["body"], connection: RpcConnection) => {
-    bringers.get(connection)?.nodes.get(id)?.take(message);
+  const onRelayedMessage = (
+    { id, message }: RpcNotes["relay-up"]["body"],
+    connection: RpcConnection,
+  ) => {
+    relays.get(connection)?.nodes.get(id)?.take(message);
   };
 
   return {
@@ -137,22 +140,21 @@ export function createRelayed(options: {
       "relay-begin": async (_params, connection) => {
         options.mustTake(connection);
         const nodes: RelayState["nodes"] = new Map();
-        const bringer = { nodes, silentLooks: 0 };
-        bringers.set(connection, bringer);
+        const state = { nodes, missedChecks: 0 };
+        relays.set(connection, state);
         connection.onClose(() => {
-          bringers.delete(connection);
+          relays.delete(connection);
           // The relaying manager has disconnected. Restart the heartbeat timeouts of its nodes, so that they have time
           // to find another manager.
-          spare(bringer);
-          for (const exchange of nodes.values())
-            exchange.close("the relaying manager disconnected");
+          reportUnresponsive(state);
+          for (const channel of nodes.values()) channel.close("the relaying manager disconnected");
         });
         return {};
       },
       "relay-open": async (params, connection) => {
         options.mustTake(connection);
         const { handlers = {}, admit } = options.serving();
-        const nodes = bringers.get(connection)?.nodes;
+        const nodes = relays.get(connection)?.nodes;
         const openSession = handlers["session-open"];
         if (!nodes || !openSession || nodes.has(params.id)) {
           throw new ClusterError(
@@ -161,9 +163,9 @@ export function createRelayed(options: {
           );
         }
         admit?.(params.peer, { level: params.level, role: "worker" });
-        const { exchange, refuse } = open(connection, nodes, params);
+        const { channel, refuse } = open(connection, nodes, params);
         try {
-          return await openSession(params.open, exchange.connection);
+          return await openSession(params.open, channel.connection);
         } catch (error) {
           refuse();
           throw error;
@@ -171,26 +173,26 @@ export function createRelayed(options: {
       },
     },
     notes: {
-      "relay-up": take,
-      "relay-up-bulk": take,
+      "relay-up": onRelayedMessage,
+      "relay-up-bulk": onRelayedMessage,
       "relay-end": ({ id, reason }, connection) => {
-        bringers.get(connection)?.nodes.get(id)?.close(reason);
+        relays.get(connection)?.nodes.get(id)?.close(reason);
       },
       "relay-alive": (_body, connection) => {
-        const bringer = bringers.get(connection);
-        if (bringer) bringer.silentLooks = 0;
+        const state = relays.get(connection);
+        if (state) state.missedChecks = 0;
       },
     },
     loads: () =>
-      [...bringers].map(([{ peer }, bringer]) => ({
+      [...relays].map(([{ peer }, state]) => ({
         managerId: peer.nodeId,
-        count: bringer.nodes.size,
-        isSilent: isSilent(bringer),
+        count: state.nodes.size,
+        isSilent: isSilent(state),
       })),
-    end: (isMeant, reason) => {
-      for (const { nodes } of bringers.values()) {
-        for (const exchange of nodes.values()) {
-          if (isMeant(exchange.connection)) exchange.refuse(reason);
+    end: (matches, reason) => {
+      for (const { nodes } of relays.values()) {
+        for (const channel of nodes.values()) {
+          if (matches(channel.connection)) channel.refuse(reason);
         }
       }
     },
@@ -204,8 +206,8 @@ type OpenParams = Parameters<NonNullable<RpcHandlers["relay-open"]>>[0];
  * Creates a writer that sends messages to a node through its relaying manager. It has no queue of its own, so the queue
  * limits of the connection to that manager apply.
  */
-function writerOver(
-  by: RpcConnection,
+function createRelayWriter(
+  relay: RpcConnection,
   id: number,
   onFull: (reason: string) => void,
 ): Writer & { /** Stops writing, without notifying the relaying manager. */ forget(): void } {
@@ -216,7 +218,7 @@ function writerOver(
     },
     add: (message, isBulk = false) => {
       if (isEnded) return;
-      if (by.note(isBulk ? "relay-down-bulk" : "relay-down", { ids: [id], message })) return;
+      if (relay.note(isBulk ? "relay-down-bulk" : "relay-down", { ids: [id], message })) return;
       // Close the connection in a microtask, so that close handlers do not run in the middle of the caller's `add()`
       // call.
       queueMicrotask(() => onFull("the send queue to the relaying manager is full"));
@@ -228,7 +230,7 @@ function writerOver(
     end: () => {
       if (isEnded) return;
       isEnded = true;
-      by.note("relay-end", { id, reason: "the leader closed the connection" });
+      relay.note("relay-end", { id, reason: "the leader closed the connection" });
     },
   };
 }

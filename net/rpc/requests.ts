@@ -36,13 +36,13 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
   const pending = new Map<number, Waiter>();
   let nextId = 1;
 
-  const take = (id: number) => {
+  const takePending = (id: number) => {
     const waiter = pending.get(id);
     pending.delete(id);
     clearTimeout(waiter?.timer);
     return waiter;
   };
-  const checkRoom = (method: RpcMethod, payload: Uint8Array) => {
+  const checkLimits = (method: RpcMethod, payload: Uint8Array) => {
     if (pending.size >= PENDING_MAX || !writer.hasCapacity(payload)) {
       throw new ClusterError(
         "busy",
@@ -68,7 +68,7 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
       new Promise<RpcMethods[M]["result"]>((resolve, reject) => {
         const id = nextId++;
         const payload = encodeMessage({ kind: "request", id, method, params });
-        checkRoom(method, payload);
+        checkLimits(method, payload);
         const timer = setTimeout(() => {
           pending.delete(id);
           reject(
@@ -84,10 +84,10 @@ export function createRequests(peer: PeerIdentity, writer: Writer): Requests {
         pending.set(id, { resolve: settled, reject, timer });
         writer.add(payload);
       }),
-    answered: (id, result) => take(id)?.resolve(result),
-    failed: (id, error) => take(id)?.reject(error),
+    answered: (id, result) => takePending(id)?.resolve(result),
+    failed: (id, error) => takePending(id)?.reject(error),
     end: (failure) => {
-      for (const id of pending.keys()) take(id)?.reject(failure);
+      for (const id of pending.keys()) takePending(id)?.reject(failure);
     },
   };
 }

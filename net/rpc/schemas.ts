@@ -24,8 +24,8 @@ export const DETACH_MAX = 1_000;
  */
 export const ATTACHMENT_NAMES_MAX = 50;
 /**
- * The maximum number of cached secrets and configs that a node may list when it opens a session. The leader resends
- * those that are not listed.
+ * The maximum number of secrets and configs that a node may report as cached when it opens a session. The leader
+ * resends any that the node does not report.
  */
 export const PAYLOADS_MAX = 1_000;
 /** The maximum number of tasks in one `logs-open` or `logs-more` message. */
@@ -51,8 +51,8 @@ const ENCRYPTION_LIST_MAX = 4;
  */
 const KINDS_MAX = 64;
 /**
- * The maximum length of a task's status message or error. It is limited because both stay in the replicated state as
- * long as the task does.
+ * The maximum length of a task's status message or error. Both are stored in the replicated state for as long as the
+ * task exists.
  */
 const SHOWN_LENGTH_MAX = 4_096;
 
@@ -118,7 +118,7 @@ export const encryption = z.object({
   keyIds: z.array(shortText).max(ENCRYPTION_LIST_MAX),
 } satisfies Fields<NodeEncryption>);
 
-// Object.keys() loses the key type; the keys are exactly the task states.
+// The cast is safe: the keys are exactly the task states, but Object.keys() types them as strings.
 const taskState = z.enum(Object.keys(TASK_STATE_ORDER) as [TaskState, ...TaskState[]]);
 export const taskStatus = z.object({
   state: taskState,
@@ -218,7 +218,10 @@ export const streamRequest = z.object({
   token: shortText,
 });
 
-/** A task whose log is requested. `tail` and `since` are per task, so that an interrupted stream can resume. */
+/**
+ * A task whose log is requested. Each task has its own `tail` and `since`, so that an interrupted stream can resume
+ * where each task's log left off.
+ */
 export const logTask = z.object({
   id: shortText,
   /** The name of the task's container. */
@@ -274,7 +277,7 @@ export const netFinding = z.object({
   seen: z.string(),
   /** How to fix the problem. Absent if the check passed. */
   fix: z.string().exactOptional(),
-  /** How many checked targets this finding covers. */
+  /** The number of checked objects that this finding summarizes. */
   count: count.max(100_000),
 });
 

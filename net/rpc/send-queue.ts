@@ -18,48 +18,48 @@ export type SendQueue = {
 };
 
 /**
- * Creates a send queue. `takesParts` returns whether the peer accepts fragmented messages. It is called for each large
- * message, because the answer is known only after the peer's `hello` message has arrived.
+ * Creates a send queue. `acceptsFragments` returns whether the peer accepts fragmented messages. It is called for each
+ * large message, because that is known only after the peer's `hello` message has arrived.
  */
-export function createSendQueue(takesParts: () => boolean): SendQueue {
+export function createSendQueue(acceptsFragments: () => boolean): SendQueue {
   let urgent: Uint8Array[] = [];
   let bulk: Uint8Array[] = [];
   /** The unsent bytes of partly written frames. They must be written before any other frame. */
-  let begun: Uint8Array[] = [];
+  let inProgress: Uint8Array[] = [];
   let byteCount = 0;
   /** True while a large message is being sent in fragments. Its unsent remainder is the first entry of `bulk`. */
-  let isInParts = false;
+  let isFragmenting = false;
 
-  const goesInParts = (payload: Uint8Array) =>
-    isInParts || (payload.length > PART_BYTES && takesParts());
-  const beginPart = (payload: Uint8Array) => {
+  const needsFragments = (payload: Uint8Array) =>
+    isFragmenting || (payload.length > PART_BYTES && acceptsFragments());
+  const startFragment = (payload: Uint8Array) => {
     const bytes = payload.subarray(0, PART_BYTES);
     const isLast = bytes.length === payload.length;
-    const head = encodePartHead(isLast, bytes.length);
-    begun.push(encodeFrameHead(head.length + bytes.length), head, bytes);
-    byteCount += head.length + (isInParts ? FRAME_HEAD_BYTES : 0);
+    const header = encodePartHead(isLast, bytes.length);
+    inProgress.push(encodeFrameHead(header.length + bytes.length), header, bytes);
+    byteCount += header.length + (isFragmenting ? FRAME_HEAD_BYTES : 0);
     if (isLast) bulk.shift();
     else bulk[0] = payload.subarray(PART_BYTES);
-    isInParts = !isLast;
+    isFragmenting = !isLast;
   };
-  const begin = () => {
+  const startFrames = () => {
     const isBulk = urgent.length === 0;
-    const waiting = isBulk ? bulk : urgent;
-    const [first] = waiting;
+    const source = isBulk ? bulk : urgent;
+    const [first] = source;
     if (!first) return;
-    if (isBulk && goesInParts(first)) {
-      beginPart(first);
+    if (isBulk && needsFragments(first)) {
+      startFragment(first);
       return;
     }
     let count = 0;
     let bytes = 0;
-    for (const payload of waiting) {
-      if (bytes >= WRITE_BYTES || (isBulk && count > 0 && goesInParts(payload))) break;
-      begun.push(encodeFrameHead(payload.length), payload);
+    for (const payload of source) {
+      if (bytes >= WRITE_BYTES || (isBulk && count > 0 && needsFragments(payload))) break;
+      inProgress.push(encodeFrameHead(payload.length), payload);
       bytes += payload.length;
       count++;
     }
-    waiting.splice(0, count);
+    source.splice(0, count);
   };
 
   return {
@@ -68,19 +68,21 @@ export function createSendQueue(takesParts: () => boolean): SendQueue {
       byteCount += FRAME_HEAD_BYTES + payload.length;
     },
     next: () => {
-      if (begun.length === 0) begin();
+      if (inProgress.length === 0) startFrames();
       let count = 0;
       let bytes = 0;
-      for (const piece of begun) {
-        if (bytes + piece.length > WRITE_BYTES) break;
-        bytes += piece.length;
+      for (const chunk of inProgress) {
+        if (bytes + chunk.length > WRITE_BYTES) break;
+        bytes += chunk.length;
         count++;
       }
-      const [large] = begun;
+      const [large] = inProgress;
       if (!large) return undefined;
-      if (count === 0) begun[0] = large.subarray(WRITE_BYTES);
+      if (count === 0) inProgress[0] = large.subarray(WRITE_BYTES);
       const next =
-        count === 0 ? large.subarray(0, WRITE_BYTES) : Buffer.concat(begun.splice(0, count), bytes);
+        count === 0
+          ? large.subarray(0, WRITE_BYTES)
+          : Buffer.concat(inProgress.splice(0, count), bytes);
       byteCount -= next.length;
       return next;
     },
@@ -88,9 +90,9 @@ export function createSendQueue(takesParts: () => boolean): SendQueue {
       return byteCount;
     },
     clear: () => {
-      [urgent, bulk, begun] = [[], [], []];
+      [urgent, bulk, inProgress] = [[], [], []];
       byteCount = 0;
-      isInParts = false;
+      isFragmenting = false;
     },
   };
 }

@@ -95,7 +95,7 @@ export type RpcServer = {
   /** Returns the established connections, whose peers have sent their opening `hello` message. */
   connections(): RpcConnection[];
   /** Closes the matching connections and sends `reason` to their peers. */
-  end(isMeant: (connection: RpcConnection) => boolean, reason: ClusterError): void;
+  end(matches: (connection: RpcConnection) => boolean, reason: ClusterError): void;
   /** Closes the listener and every connection. */
   close(): Promise<void>;
 };
@@ -118,7 +118,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
    * Returns the cluster time to announce to peers. Returns undefined if this node has only estimated its clock offset,
    * because an estimate could mislead the peers.
    */
-  const toldMs = () => (trust.clock?.isGuess ? undefined : clusterTimeMs(trust.clock));
+  const announcedTimeMs = () => (trust.clock?.isGuess ? undefined : clusterTimeMs(trust.clock));
   const tlsOptions = (identity: TlsIdentity) => ({
     ...contextOptions(identity),
     requestCert: true,
@@ -132,11 +132,11 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     if (socket.destroyed) return;
     socket.setNoDelay(true);
     let peer: PeerIdentity = { address: socket.remoteAddress ?? "" };
-    let refusal: ClusterError | undefined;
+    let rejection: ClusterError | undefined;
     try {
       peer = verifyPeer(socket, trust);
       if (peer.nodeId === undefined && unauthenticatedCount >= limits.unauthenticatedMax) {
-        refusal = new ClusterError(
+        rejection = new ClusterError(
           "busy",
           `Too many nodes are joining at once (${unauthenticatedCount}); try again shortly`,
           {
@@ -146,11 +146,11 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       }
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      refusal = error;
+      rejection = error;
     }
     if (socket.alpnProtocol === STREAM_ALPN) {
       ready(socket);
-      if (refusal || peer.nodeId === undefined || !options.onStream) socket.destroy();
+      if (rejection || peer.nodeId === undefined || !options.onStream) socket.destroy();
       else options.onStream(socket, peer.nodeId);
       return;
     }
@@ -158,7 +158,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       socket,
       peer,
       side: "server",
-      clock: { announcedMs: toldMs, nowMs: toldMs },
+      clock: { announcedMs: announcedTimeMs, nowMs: announcedTimeMs },
       handlers: options.handlers,
       tickMs: limits.tickMs,
       ...(options.notes ? { notes: options.notes } : {}),
@@ -168,9 +168,9 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       onHandlerError: (method, error) => options.onError?.(method, error),
     });
     const { connection } = owned;
-    if (refusal) {
-      options.onError?.("connection", refusal);
-      owned.refuse(refusal);
+    if (rejection) {
+      options.onError?.("connection", rejection);
+      owned.refuse(rejection);
       return;
     }
     if (peer.nodeId === undefined) {
@@ -241,8 +241,8 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       }
     },
     connections: () => [...open.keys()],
-    end: (isMeant, reason) => {
-      for (const [connection, owned] of open) if (isMeant(connection)) owned.refuse(reason);
+    end: (matches, reason) => {
+      for (const [connection, owned] of open) if (matches(connection)) owned.refuse(reason);
     },
     close: async () => {
       const closed = new Promise<void>((resolve) => server.close(() => resolve()));
@@ -262,8 +262,8 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
 }
 
 /**
- * Enforces the limits on the number of sockets. A socket is closed unless `ready()` is called for it within the
- * handshake timeout.
+ * Enforces the limits on the number of sockets. A new socket is closed after the handshake timeout, unless the returned
+ * `ready` function has been called for it.
  */
 function trackSockets(limits: RpcServerLimits) {
   const sockets = new Set<TLSSocket>();

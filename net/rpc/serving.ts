@@ -143,9 +143,9 @@ export function createServing(connection: RpcConnection, options: ServingOptions
 
   return {
     request: ({ id, method, params }) => {
-      const most = peer.nodeId === undefined ? SERVING_UNAUTHENTICATED_MAX : SERVING_MAX;
-      if (servingCount >= most) {
-        const message = `This connection has reached its limit of ${most} concurrent requests`;
+      const limit = peer.nodeId === undefined ? SERVING_UNAUTHENTICATED_MAX : SERVING_MAX;
+      if (servingCount >= limit) {
+        const message = `This connection has reached its limit of ${limit} concurrent requests`;
         answer(encodeError(id, { code: "busy", message }));
         return;
       }
@@ -176,8 +176,8 @@ export function encodeError(id: number, error: ErrorBody): Uint8Array {
 }
 
 /**
- * @throws {ClusterError} with code `unauthenticated` or `forbidden` if the peer's certificate does not have the
- * required role.
+ * Checks that the peer's certificate has the required role.
+ * @throws {ClusterError} with code `unauthenticated` or `forbidden` if it does not.
  */
 function checkCertificate(peer: PeerIdentity, name: string, role: NodeRole): void {
   if (peer.nodeId === undefined) {

@@ -77,39 +77,39 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
   const address = plainAddress(socket.remoteAddress);
   const certificate = certificateOf(socket);
   if (!certificate) return { peer: { address } };
-  const refuse = (why: string) =>
-    new ClusterError("unauthenticated", `Cannot accept the certificate of ${address}: ${why}`);
+  const authError = (reason: string) =>
+    new ClusterError("unauthenticated", `Cannot accept the certificate of ${address}: ${reason}`);
   if (!socket.authorized) {
-    const verdict = authorizationErrorOf(socket);
-    // Ignore certificate date errors, because expiry is checked below against the cluster's time. The TLS library
-    // reports only one error, so a date error could hide another. The key usage is therefore checked here, and the
-    // signature below.
-    if (!DATE_VERDICTS.has(verdict) || !isForNodes(certificate)) {
-      throw refuse(`TLS verification failed (${verdict})`);
+    const errorCode = authorizationErrorOf(socket);
+    // Tolerate date errors from the TLS library, because expiry is checked below against the cluster's time. The
+    // library reports only one error, so a date error could hide another. For that reason, check the key usage here and
+    // the signature below.
+    if (!DATE_ERROR_CODES.has(errorCode) || !hasNodeKeyUsage(certificate)) {
+      throw authError(`TLS verification failed (${errorCode})`);
     }
   }
   const issuer = trust.authorities.find((authority) => isSignedBy(certificate, [authority]));
-  if (!issuer) throw refuse("the certificate is not signed by this cluster's CA");
+  if (!issuer) throw authError("the certificate is not signed by this cluster's CA");
   const identity = identityOf(certificate);
-  if (!identity) throw refuse("the certificate is not a node certificate");
+  if (!identity) throw authError("the certificate is not a node certificate");
   if (trust.clusterId !== undefined && identity.clusterId !== trust.clusterId) {
-    throw refuse(
+    throw authError(
       `the certificate belongs to cluster "${identity.clusterId}", but this is cluster "${trust.clusterId}"`,
     );
   }
   const { nodeId, clusterId, role } = identity;
-  const peer = { nodeId, clusterId, role, certificate: shownCertificate(certificate), address };
+  const peer = { nodeId, clusterId, role, certificate: summarizeCertificate(certificate), address };
   const endMs = Math.min(identity.notAfterMs, Date.parse(issuer.validTo));
   const nowMs = expiryCheckTimeMs(trust);
   return nowMs > endMs ? { peer, hasEnded: { nodeId, endMs, nowMs } } : { peer };
 }
 
 /** OpenSSL's error codes for invalid dates, as Bun and Node report them. */
-const DATE_VERDICTS = new Set(["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"]);
+const DATE_ERROR_CODES = new Set(["CERT_HAS_EXPIRED", "CERT_NOT_YET_VALID"]);
 /** The extended key usages that a node certificate needs: serverAuth and clientAuth. Source: RFC 5280 §4.2.1.12. */
 const NODE_USAGES = ["1.3.6.1.5.5.7.3.1", "1.3.6.1.5.5.7.3.2"];
 
-function isForNodes({ keyUsage }: { keyUsage?: string[] | undefined }): boolean {
+function hasNodeKeyUsage({ keyUsage }: { keyUsage?: string[] | undefined }): boolean {
   return keyUsage === undefined || NODE_USAGES.every((usage) => keyUsage.includes(usage));
 }
 
@@ -137,7 +137,7 @@ export function describeExpiry({ endMs, nowMs }: Omit<CertificateExpiry, "nodeId
   return `expiry time ${text(endMs)}, current time on this node ${text(nowMs)}`;
 }
 
-function shownCertificate({ publicKey, validFrom }: X509Certificate): PresentedCertificate {
+function summarizeCertificate({ publicKey, validFrom }: X509Certificate): PresentedCertificate {
   const key = createHash("sha256").update(publicKey.export({ type: "spki", format: "der" }));
   return { key: key.digest("base64"), atMs: Date.parse(validFrom) };
 }
@@ -153,13 +153,13 @@ const CHAIN_LENGTH_MAX = 8;
 
 /** Returns the chain that the peer presented: its own certificate, then the intermediate CAs. */
 export function presentedPeerChain(socket: TLSSocket): X509Certificate[] {
-  type Shown = { raw?: Uint8Array; issuerCertificate?: Shown };
+  type RawCertificate = { raw?: Uint8Array; issuerCertificate?: RawCertificate };
   const chain: X509Certificate[] = [];
-  let shown: Shown | undefined = socket.getPeerCertificate(true);
-  while (shown?.raw && chain.length < CHAIN_LENGTH_MAX) {
-    chain.push(new X509Certificate(shown.raw));
+  let presented: RawCertificate | undefined = socket.getPeerCertificate(true);
+  while (presented?.raw && chain.length < CHAIN_LENGTH_MAX) {
+    chain.push(new X509Certificate(presented.raw));
     // Stop at the root certificate, which is its own issuer.
-    shown = shown.issuerCertificate === shown ? undefined : shown.issuerCertificate;
+    presented = presented.issuerCertificate === presented ? undefined : presented.issuerCertificate;
   }
   return chain;
 }
@@ -169,8 +169,8 @@ export function presentedPeerChain(socket: TLSSocket): X509Certificate[] {
  * object.
  */
 function rawCertificate(socket: TLSSocket): Uint8Array | undefined {
-  const shown: { raw?: Uint8Array } | null | undefined = socket.getPeerCertificate();
-  return shown?.raw;
+  const presented: { raw?: Uint8Array } | null | undefined = socket.getPeerCertificate();
+  return presented?.raw;
 }
 
 function authorizationErrorOf(socket: TLSSocket): string {

@@ -2,11 +2,11 @@
  * Schedules bulk writes across connections. The leader broadcasts each update of cluster-wide data to thousands of
  * connections, and each connection needs its own TLS encryption.
  *
- * 1. Writing to all connections at once would block the event loop and delay Raft heartbeats, so writes run in short
- *    time slices.
- * 2. Interleaving all writes would make them all finish late and use a lot of memory, so only a limited number of
- *    connections hold a write slot at a time. A slow connection releases its slot after a timeout and continues writing
- *    without one.
+ * 1. Writes run in short time slices. Writing to all connections at once would block the event loop and delay Raft
+ *    heartbeats.
+ * 2. Only a limited number of connections may write at a time. Interleaving all writes would make them all finish late
+ *    and use a lot of memory.
+ * 3. A slow connection stops counting towards that limit after a timeout, but continues writing.
  */
 const SLICE_MS = 5;
 const SLOTS_MAX = 64;
@@ -18,45 +18,45 @@ const SLOT_MS = 100;
  */
 export type WriteSlot = { end(): void };
 
-let waiting: ((turn: WriteSlot) => void)[] = [];
-let taken = 0;
-let isPlanned = false;
+let waiting: ((slot: WriteSlot) => void)[] = [];
+let slotsInUse = 0;
+let isScheduled = false;
 
 /** Queues `write`. It is called once fewer than SLOTS_MAX connections are writing bulk data. */
-export function requestWriteSlot(write: (turn: WriteSlot) => void): void {
+export function requestWriteSlot(write: (slot: WriteSlot) => void): void {
   waiting.push(write);
-  plan();
+  schedule();
 }
 
-function plan(): void {
-  if (isPlanned || waiting.length === 0 || taken >= SLOTS_MAX) return;
-  isPlanned = true;
+function schedule(): void {
+  if (isScheduled || waiting.length === 0 || slotsInUse >= SLOTS_MAX) return;
+  isScheduled = true;
   // Use setImmediate so that socket reads and urgent writes can run between two batches of bulk writes.
   setImmediate(writeSlice);
 }
 
 function writeSlice(): void {
-  isPlanned = false;
+  isScheduled = false;
   const endMs = performance.now() + SLICE_MS;
   let count = 0;
   for (const write of waiting) {
     count += 1;
     write(acquireSlot());
-    if (taken >= SLOTS_MAX || performance.now() >= endMs) break;
+    if (slotsInUse >= SLOTS_MAX || performance.now() >= endMs) break;
   }
   waiting = waiting.slice(count);
-  plan();
+  schedule();
 }
 
 function acquireSlot(): WriteSlot {
-  taken += 1;
-  let isTaken = true;
+  slotsInUse += 1;
+  let isHeld = true;
   const end = () => {
-    if (!isTaken) return;
-    isTaken = false;
-    taken -= 1;
+    if (!isHeld) return;
+    isHeld = false;
+    slotsInUse -= 1;
     clearTimeout(timer);
-    plan();
+    schedule();
   };
   const timer = setTimeout(end, SLOT_MS);
   timer.unref();

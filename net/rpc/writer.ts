@@ -24,8 +24,8 @@ export type Writer = {
   /** Queues a message. Does nothing after end(). */
   add(payload: Uint8Array, isBulk?: boolean): void;
   /**
-   * Queues a keepalive message, unless an urgent (non-bulk) message has been queued since the previous call of this
-   * method.
+   * Queues a keepalive message if the connection is idle. It is idle if no urgent (non-bulk) message has been queued
+   * since the previous call.
    */
   addIfIdle(payload: Uint8Array): void;
   /**
@@ -41,31 +41,31 @@ export type Writer = {
 };
 
 /**
- * Creates the writer for a socket. `takesParts` returns whether the peer accepts fragmented messages, which depends on
- * its version. One-way messages are dropped once `queueBytesMax` bytes are queued.
+ * Creates the writer for a socket. `acceptsFragments` returns whether the peer accepts fragmented messages, which
+ * depends on its version. One-way messages are dropped once `queueBytesMax` bytes are queued.
  */
 export function createWriter(
   socket: TLSSocket,
-  takesParts: () => boolean,
+  acceptsFragments: () => boolean,
   queueBytesMax = QUEUE_BYTES_MAX,
 ): Writer {
-  const outgoing = createSendQueue(takesParts);
-  let isFlushPlanned = false;
-  let isTurnAsked = false;
-  let turn: WriteSlot | undefined;
+  const outgoing = createSendQueue(acceptsFragments);
+  let isFlushScheduled = false;
+  let isSlotRequested = false;
+  let slot: WriteSlot | undefined;
   let isBlocked = false;
   let isEnded = false;
   let isIdle = true;
 
   const flush = () => {
-    isFlushPlanned = false;
+    isFlushScheduled = false;
     while (!isBlocked && !isEnded) {
       const bytes = outgoing.next();
       if (!bytes) break;
       // write() returns false if it buffered the bytes; wait for the `drain` event then.
       isBlocked = !socket.write(bytes);
     }
-    if (isEnded || outgoing.byteCount === 0) turn?.end();
+    if (isEnded || outgoing.byteCount === 0) slot?.end();
   };
   socket.on("drain", () => {
     isBlocked = false;
@@ -74,18 +74,17 @@ export function createWriter(
   const add = (payload: Uint8Array, isBulk = false) => {
     if (isEnded) return;
     outgoing.add(payload, isBulk);
-    // Large, low-priority (bulk) messages may wait in the queue. A keepalive is therefore still needed after one is
-    // queued.
+    // A low-priority (bulk) message may wait in the queue for a long time, so it does not replace the next keepalive.
     if (!isBulk) isIdle = false;
-    if (isFlushPlanned || isBlocked) return;
+    if (isFlushScheduled || isBlocked) return;
     if (!isBulk) {
-      isFlushPlanned = true;
+      isFlushScheduled = true;
       queueMicrotask(flush);
-    } else if (!isTurnAsked) {
-      isTurnAsked = true;
-      requestWriteSlot((taken) => {
-        isTurnAsked = false;
-        turn = taken;
+    } else if (!isSlotRequested) {
+      isSlotRequested = true;
+      requestWriteSlot((granted) => {
+        isSlotRequested = false;
+        slot = granted;
         flush();
       });
     }
@@ -108,7 +107,7 @@ export function createWriter(
     end: () => {
       flush();
       isEnded = true;
-      turn?.end();
+      slot?.end();
       outgoing.clear();
       if (isBlocked || socket.destroyed) {
         socket.destroy();

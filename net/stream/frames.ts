@@ -9,7 +9,10 @@ export type FramedStream = {
   close(): void;
 };
 
-/** Reads frames of up to `bytesMax`. Calls `onLost` once if the peer closes the socket or sends a larger frame. */
+/**
+ * Wraps a socket to send and receive frames. Calls `onLost` once if the peer closes the socket or sends a frame larger
+ * than `bytesMax`.
+ */
 export function frameStream(
   socket: Socket,
   options: { bytesMax: number; onFrame(payload: Uint8Array): void; onLost(): void },
@@ -20,7 +23,7 @@ export function frameStream(
     isClosed = true;
     socket.destroy();
   };
-  const lose = () => {
+  const onDisconnect = () => {
     if (isClosed) return;
     close();
     options.onLost();
@@ -31,14 +34,14 @@ export function frameStream(
       payloads = decoder.push(chunk);
     } catch (error) {
       if (!(error instanceof RangeError)) throw error;
-      lose();
+      onDisconnect();
       return;
     }
     for (const payload of payloads) if (!isClosed) options.onFrame(payload);
   });
-  for (const event of ["end", "error", "close"]) socket.on(event, lose);
+  for (const event of ["end", "error", "close"]) socket.on(event, onDisconnect);
   // The socket may have emitted its last event before the listeners were added.
-  if (socket.destroyed) queueMicrotask(lose);
+  if (socket.destroyed) queueMicrotask(onDisconnect);
   return {
     send: (...parts) => {
       if (isClosed) return true;

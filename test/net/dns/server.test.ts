@@ -309,9 +309,9 @@ describe("DNS server", () => {
     });
     closers.push(() => upstream.stop());
     const answerer = await startAnswerer(HOME);
-    const chosen = [{ address: HOME, port: answerer.port }];
-    const question = { query: query("example.com"), transport: "udp", asker: "a" } as const;
-    expect(await upstream.ask({ ...question, chosen })).toBeDefined();
+    const servers = [{ address: HOME, port: answerer.port }];
+    const question = { query: query("example.com"), transport: "udp", clientAddress: "a" } as const;
+    expect(await upstream.ask({ ...question, servers })).toBeDefined();
     expect(asked).toEqual([]);
   });
 
@@ -321,12 +321,12 @@ describe("DNS server", () => {
     closers.push(() => silent.close());
     const upstream = startUpstream(() => Promise.resolve([]));
     closers.push(() => upstream.stop());
-    const ask = (asker: string, port: number) =>
+    const ask = (clientAddress: string, port: number) =>
       upstream.ask({
         query: query("example.com"),
         transport: "udp",
-        asker,
-        chosen: [{ address: HOME, port }],
+        clientAddress,
+        servers: [{ address: HOME, port }],
       });
     const waiting = Array.from({ length: 5_000 }, () => ask("10.0.0.2", silent.port));
     // Queries above the per-client limit fail immediately.
