@@ -4,6 +4,7 @@
  */
 import { beforeAll, expect, test } from "bun:test";
 import type { NetReport } from "../../net/rpc/methods.ts";
+import { run } from "../../scripts/lab/command.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { describeLab, formSwarm, type LabTestOptions, waitFor } from "./lab.ts";
 import { newestEngine } from "./newest-engine.ts";
@@ -102,6 +103,42 @@ function describeEngineRules(title: string, options: LabTestOptions): void {
       const { engine, address } = lab().host(1);
       const task = await engine("ps", "-q", "--filter", "name=web\\.");
       await waitFor("the task to reach the port", () => isReached(task, address, 8091));
+    });
+
+    test("the engine creates networks without dropping a packet of a published port", async () => {
+      const host = lab().host(1);
+      await host.run(["iptables", "-w", "-P", "FORWARD", "DROP"]);
+      /** Returns the packet counts of the FORWARD policy and of the rules that isolate the existing bridges. */
+      const dropped = async () => {
+        const rules = await host.run(["iptables-save", "-c", "-t", "filter"]);
+        const counts = rules.matchAll(
+          /^:FORWARD DROP \[(\d+)|^\[(\d+).* DOCKER-ISOLATION.* DROP$/gm,
+        );
+        return [...counts].reduce((sum, [, policy, rule]) => sum + Number(policy ?? rule), 0);
+      };
+      const pid = await host.engine("inspect", "-f", "{{.State.Pid}}", "on-default");
+      const before = await dropped();
+      const state = { isCreating: true };
+      /** Opens a connection per request. curl fails if any request does. */
+      const load = async (enter: string[]) => {
+        const url = `http://${host.address}:8080/?[1-50]`;
+        const curl = ["curl", "-sSf", "--fail-early", "-H", "Connection: close", url];
+        while (state.isCreating) await run([...enter, ...curl]);
+      };
+      const create = async () => {
+        try {
+          for (const name of ["a", "b", "c", "d"]) await host.engine("network", "create", name);
+        } finally {
+          state.isCreating = false;
+        }
+      };
+      await Promise.all([
+        load(lab().client.enter([])),
+        load(["nsenter", "-t", pid, "-n"]),
+        create(),
+      ]);
+      expect((await dropped()) - before).toBe(0);
+      await host.engine("network", "rm", "a", "b", "c", "d");
     });
 
     test("the doctor names a bridge that lacks a rule", async () => {

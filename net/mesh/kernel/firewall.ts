@@ -8,6 +8,7 @@
  *   would drop connections to published ports from other bridges.
  * - Directly after that jump: the same accept rules, if DOCKER-USER has early RETURN rules, as with ufw-docker.
  *   Docker's rules would otherwise drop traffic that the administrator allowed.
+ * - Further down in FORWARD, and first in Docker's isolation chain: standby jumps to DOCKER-USER (`standbyCommands`).
  * - In INPUT, if the host filters it: accept rules for DNS from shoal's bridges, for VXLAN (shoal's own rules admit
  *   only peers), for health checks and image layers between nodes, and for IPsec if a network is encrypted.
  * - In the raw table: an accept rule for packets from the VXLAN devices.
@@ -36,6 +37,9 @@ const USER_RULES = [
   `-o ${BRIDGE_PATTERN} -m mark ! --mark 0x0 -m conntrack --ctstate DNAT -j ACCEPT`,
   `-m mark --mark ${MARK}/${MARK} -j ACCEPT`,
 ];
+/** Jumps to DOCKER-USER for exactly the packets that USER_RULES accept. */
+const STANDBY_JUMPS = USER_RULES.map((rule) => rule.replace(/ACCEPT$/, USER_CHAIN));
+const ISOLATION_CHAIN = "DOCKER-ISOLATION-STAGE-1";
 
 /**
  * An ACCEPT target with the comment "shoal". The comment distinguishes shoal's rule from an otherwise identical rule of
@@ -189,7 +193,44 @@ function userChainCommands(chains: Chains): string[][] {
     for (const rule of forward.filter(isPlaced)) run(`-D FORWARD ${rule}`);
     for (const rule of first.toReversed()) run(`-I FORWARD 1 ${rule}`);
   }
-  return commands;
+  return [...commands, ...standbyCommands(chains, endsEarly)];
+}
+
+/**
+ * Returns the commands that keep shoal's traffic flowing while Docker creates a network.
+ *
+ * Before version 28, Docker then moves its isolation chain to the top of FORWARD, deletes the jump to DOCKER-USER and
+ * inserts it again, each with a separate command. In between, the isolation chain would drop connections to published
+ * ports from other bridges, and the FORWARD policy would drop traffic from other nodes and from clients.
+ *
+ * The standby rules jump to DOCKER-USER instead of accepting, so the administrator's filters still apply. While
+ * Docker's jump is first, the packets that they match never reach them, so no filter sees a packet twice.
+ */
+function standbyCommands(chains: Chains, endsEarly: boolean): string[][] {
+  const lines: string[] = [];
+  // With an early RETURN, FORWARD already has the accept rules, and a second jump would repeat the filters.
+  const wanted = endsEarly ? [] : STANDBY_JUMPS;
+  const found = (chains.get("FORWARD") ?? []).filter((rule) => STANDBY_JUMPS.includes(rule));
+  // The position is not enforced, because Docker inserts the rules of every new bridge ahead of these.
+  if (!Bun.deepEquals(found, wanted)) {
+    lines.push(...found.map((rule) => `-D FORWARD ${rule}`));
+    lines.push(...wanted.map((rule, place) => `-I FORWARD ${place + 2} ${rule}`));
+  }
+  const isolation = chains.get(ISOLATION_CHAIN);
+  // Docker 28 and later, which have DOCKER-FORWARD, do not reorder FORWARD for a new network.
+  if (isolation && !chains.has("DOCKER-FORWARD")) {
+    const first = endsEarly ? [...STANDBY_JUMPS, ...USER_RULES] : STANDBY_JUMPS;
+    const own = isolation.filter(isStandbyRule);
+    if (own.length !== first.length || !Bun.deepEquals(isolation.slice(0, own.length), first)) {
+      lines.push(...own.map((rule) => `-D ${ISOLATION_CHAIN} ${rule}`));
+      lines.push(...first.map((rule, place) => `-I ${ISOLATION_CHAIN} ${place + 1} ${rule}`));
+    }
+  }
+  return lines.map((line) => line.split(" "));
+}
+
+function isStandbyRule(rule: string): boolean {
+  return STANDBY_JUMPS.includes(rule) || USER_RULES.includes(rule);
 }
 
 function inputCommands(
@@ -259,7 +300,8 @@ function removalCommands(output: string, ownInputRules: readonly string[]): stri
       .map((rule) => ["-D", chain, ...rule.split(" ")]);
   return [
     ...remove(USER_CHAIN, USER_RULES),
-    ...remove("FORWARD", USER_RULES),
+    ...remove("FORWARD", [...STANDBY_JUMPS, ...USER_RULES]),
+    ...remove(ISOLATION_CHAIN, [...STANDBY_JUMPS, ...USER_RULES]),
     ...surplusJumps(chains),
     ...remove("INPUT", ownInputRules),
   ];

@@ -68,9 +68,9 @@ export async function work(managers: readonly Host[], round: number): Promise<vo
   const docker = (line: string) => next().docker(...line.split(" "));
   const last = round - 1;
 
-  // The update finishes before any host creates a network. Docker Engine removes its jump to DOCKER-USER for a moment
-  // while it creates one, so the FORWARD policy drops SYNs. The client resends a SYN after a second to the same task,
-  // which refuses it if the update has stopped that task in the meantime.
+  // The update finishes before any host creates a network, because 0.2.0 and earlier drop SYNs while Docker Engine
+  // creates one. The client resends a SYN after a second to the same task, which refuses it if the update has stopped
+  // that task in the meantime.
   const order = round % 2 === 0 ? "start-first" : "stop-first";
   await docker(
     `service update -d --update-order ${order} --env-add VERSION=round${round} changing`,

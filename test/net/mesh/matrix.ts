@@ -649,8 +649,20 @@ export function describeMatrix(options: MatrixOptions): void {
       await mesh?.check();
       const rules = await lab.inside("h2", ["iptables", "-S", "FORWARD"]);
       expect(rules.stdout).toContain("-A FORWARD -j DOCKER-USER");
-      expect(rules.stdout).not.toContain("0x10000000");
+      expect(rules.stdout).not.toContain("0x10000000 -j ACCEPT");
       expect(await probe()).toBe("web3 10.101.0.12");
+    });
+
+    test("while Docker has removed its jump, DOCKER-USER still accepts and filters overlay traffic", async () => {
+      const iptables = async (line: string) =>
+        expect((await lab.inside("h2", ["iptables", ...line.split(" ")])).code).toBe(0);
+      const probe = () => lab.tcp("cAB2", "10.101.0.23", 80);
+      await iptables("-D FORWARD -j DOCKER-USER");
+      expect(await probe()).toBe("web3 10.101.0.12");
+      await iptables("-I DOCKER-USER -d 10.101.0.23 -j DROP");
+      expect(await probe()).toBe("no answer");
+      await iptables("-D DOCKER-USER -d 10.101.0.23 -j DROP");
+      await iptables("-I FORWARD -j DOCKER-USER");
     });
 
     test("a new container's port gets hairpin mode on the link event", async () => {

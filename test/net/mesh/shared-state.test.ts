@@ -11,6 +11,10 @@ import { labObstacle, namespaceOf } from "./lab.ts";
 
 const NAMESPACE = namespaceOf("shared");
 const JUMP = "-A FORWARD -j DOCKER-USER";
+const STANDBY = [
+  expect.stringContaining("--ctstate DNAT -j DOCKER-USER"),
+  expect.stringContaining("0x10000000 -j DOCKER-USER"),
+];
 const engineRule = (bridge: string) => `FORWARD -o ${bridge} -j ACCEPT`;
 const ADMIN_RULE = "DOCKER-USER -s 203.0.113.9/32 -j DROP";
 
@@ -52,6 +56,7 @@ for (const variant of ["nft", "legacy"] as const) {
       await repairDuring(`-I ${engineRule("br2")}`);
       expect(await rulesOf("FORWARD")).toEqual([
         JUMP,
+        ...STANDBY,
         `-A ${engineRule("br2")}`,
         `-A ${engineRule("br1")}`,
       ]);
@@ -62,6 +67,7 @@ for (const variant of ["nft", "legacy"] as const) {
       await repairDuring("-D FORWARD -j DOCKER-USER");
       expect(await rulesOf("FORWARD")).toEqual([
         JUMP,
+        ...STANDBY,
         `-A ${engineRule("br1")}`,
         `-A ${engineRule("br2")}`,
       ]);
@@ -70,7 +76,7 @@ for (const variant of ["nft", "legacy"] as const) {
     test("a jump that the engine inserts at the same time is not left doubled", async () => {
       await iptables("-N DOCKER-USER", `-A ${engineRule("br1")}`);
       await repairDuring("-I FORWARD -j DOCKER-USER");
-      expect(await rulesOf("FORWARD")).toEqual([JUMP, `-A ${engineRule("br1")}`]);
+      expect(await rulesOf("FORWARD")).toEqual([JUMP, ...STANDBY, `-A ${engineRule("br1")}`]);
     });
 
     test("the accepts end up behind a rule that the administrator inserts meanwhile", async () => {

@@ -16,6 +16,10 @@ const OURS = [
   "-m mark --mark 0x10000000/0x10000000 -j ACCEPT",
 ];
 const THERE = OURS.map((rule) => `-A DOCKER-USER ${rule}`);
+/** The standby jumps, which match the same packets. */
+const JUMPS = OURS.map((rule) => rule.replace("ACCEPT", "DOCKER-USER"));
+const STANDBY = JUMPS.map((rule) => `-A FORWARD ${rule}`);
+const STANDBY_INSERTED = JUMPS.map((rule, index) => `-I FORWARD ${index + 2} ${rule}`);
 const removed = (rules = OURS) => rules.map((rule) => `-D DOCKER-USER ${rule}`);
 const inserted = (place: number) =>
   OURS.map((rule, index) => `-I DOCKER-USER ${place + index} ${rule}`);
@@ -50,6 +54,7 @@ describe("planFirewall", () => {
       "-N DOCKER-USER",
       ...THERE,
       "-I FORWARD 1 -j DOCKER-USER",
+      ...STANDBY_INSERTED,
     ]);
   });
 
@@ -72,6 +77,7 @@ describe("planFirewall", () => {
       "-N DOCKER-USER",
       "-A FORWARD -j DOCKER-USER",
       "-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
+      ...STANDBY,
       "-A DOCKER-USER -s 203.0.113.9/32 -j DROP",
       "-A DOCKER-USER -j RETURN",
     );
@@ -84,7 +90,7 @@ describe("planFirewall", () => {
     const host = ["-P INPUT ACCEPT", "-P FORWARD DROP", "-N DOCKER-USER"];
     const drop = "-A DOCKER-USER -s 203.0.113.9/32 -j DROP";
     const planOf = (...rules: string[]) =>
-      plan(text(...host, "-A FORWARD -j DOCKER-USER", ...rules));
+      plan(text(...host, "-A FORWARD -j DOCKER-USER", ...STANDBY, ...rules));
     expect(planOf(...THERE, drop)).toEqual([...THERE, ...removed()]);
     expect(planOf(...THERE, ...THERE)).toEqual([...THERE, ...removed(), ...removed()]);
     expect(planOf(drop, ...THERE.slice(1))).toEqual([...THERE, ...removed(OURS.slice(1))]);
@@ -97,6 +103,7 @@ describe("planFirewall", () => {
       "-N DOCKER-USER",
       "-A FORWARD -j DOCKER-ISOLATION-STAGE-1",
       "-A FORWARD -j DOCKER-USER",
+      ...STANDBY,
       ...THERE,
       "-A DOCKER-USER -j RETURN",
     );
@@ -109,10 +116,11 @@ describe("planFirewall", () => {
     const engines = "-A FORWARD -j DOCKER-FORWARD";
     const early = "-A DOCKER-USER -s 192.168.0.0/16 -j RETURN";
     const behind = OURS.map((rule) => `-A FORWARD ${rule}`);
-    expect(plan(text(...host, jump, engines, early, ...THERE))).toEqual([
+    expect(plan(text(...host, jump, ...STANDBY, engines, early, ...THERE))).toEqual([
       "-D FORWARD -j DOCKER-USER",
       ...OURS.toReversed().map((rule) => `-I FORWARD 1 ${rule}`),
       "-I FORWARD 1 -j DOCKER-USER",
+      ...JUMPS.map((rule) => `-D FORWARD ${rule}`),
     ]);
     const done = text(...host, jump, ...behind, engines, early, ...THERE);
     expect(plan(done)).toEqual([]);
@@ -121,6 +129,7 @@ describe("planFirewall", () => {
       "-D FORWARD -j DOCKER-USER",
       ...OURS.map((rule) => `-D FORWARD ${rule}`),
       "-I FORWARD 1 -j DOCKER-USER",
+      ...STANDBY_INSERTED,
     ]);
     expect(planFirewallRemoval(done, 4_789).map((command) => command.join(" "))).toEqual([
       ...removed(),
@@ -128,8 +137,25 @@ describe("planFirewall", () => {
     ]);
   });
 
+  test("keeps the standby jumps first in the isolation chain of Docker 27 and earlier", () => {
+    const chain = "DOCKER-ISOLATION-STAGE-1";
+    const host = ["-P INPUT ACCEPT", "-P FORWARD DROP", "-N DOCKER-USER", `-N ${chain}`];
+    const intact = [...host, "-A FORWARD -j DOCKER-USER", ...STANDBY, ...THERE];
+    const bridge = `-A ${chain} -i br1 ! -o br1 -j DOCKER-ISOLATION-STAGE-2`;
+    const there = JUMPS.map((rule) => `-A ${chain} ${rule}`);
+    const insert = JUMPS.map((rule, index) => `-I ${chain} ${index + 1} ${rule}`);
+    const remove = JUMPS.map((rule) => `-D ${chain} ${rule}`);
+    expect(plan(text(...intact, bridge))).toEqual(insert);
+    expect(plan(text(...intact, ...there, bridge))).toEqual([]);
+    expect(plan(text(...intact, bridge, ...there))).toEqual([...remove, ...insert]);
+    expect(plan(text(...intact, "-N DOCKER-FORWARD", bridge))).toEqual([]);
+    expect(
+      planFirewallRemoval(text(...intact, ...there), 4_789).map((words) => words.join(" ")),
+    ).toEqual([...removed(), ...JUMPS.map((rule) => `-D FORWARD ${rule}`), ...remove]);
+  });
+
   test("INPUT is left alone when open, and gets accepts when it filters", () => {
-    const forward = ["-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", ...THERE];
+    const forward = ["-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", ...STANDBY, ...THERE];
     expect(plan(text("-P INPUT ACCEPT", "-P FORWARD DROP", ...forward))).toEqual([]);
     const closed = plan(text("-P INPUT DROP", "-P FORWARD DROP", ...forward));
     expect(closed).toEqual([
@@ -183,10 +209,14 @@ describe("ip6tables", () => {
       "-N DOCKER-USER",
       ...THERE,
       "-I FORWARD 1 -j DOCKER-USER",
+      ...STANDBY_INSERTED,
     ]);
-    const done = `${closed}${text("-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", ...THERE)}`;
+    const done = `${closed}${text("-N DOCKER-USER", "-A FORWARD -j DOCKER-USER", ...STANDBY, ...THERE)}`;
     expect(planFirewall6(done)).toEqual([]);
-    expect(lines(planFirewall6Removal(done))).toEqual(removed());
+    expect(lines(planFirewall6Removal(done))).toEqual([
+      ...removed(),
+      ...JUMPS.map((rule) => `-D FORWARD ${rule}`),
+    ]);
   });
 
   test("accepts ICMPv6 from the bridges if INPUT filters", () => {
