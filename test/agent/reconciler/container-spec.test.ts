@@ -421,7 +421,7 @@ describe("containerPlan()", () => {
     [
       "network",
       { networks: [leg("gone", "10.0.0.1")] },
-      "network gone has not been received from the managers",
+      "cannot create the task's container yet: network gone has not been received from the managers",
     ],
     [
       "address",
