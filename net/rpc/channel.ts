@@ -36,7 +36,7 @@ import type { Writer } from "./writer.ts";
  * The options of an RPC channel. They include `admit` (from `ServingOptions`), a callback that authorizes the peer's
  * calls. If the peer has a certificate, `admit` is also called for its opening `hello` message.
  */
-export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
+export type RpcChannelOptions = Omit<ServingOptions, "respond"> & {
   peer: PeerIdentity;
   side: "client" | "server";
   writer: Writer;
@@ -57,7 +57,7 @@ export type RpcChannelOptions = Omit<ServingOptions, "answer"> & {
    * The peer's `hello` message, if it is already known. This is the case when another manager relays the connection and
    * has received the `hello` itself. If absent, the peer's first message must be a `hello`.
    */
-  known?: PeerHello;
+  peerHello?: PeerHello;
   localAddress?: string | undefined;
   setTick(tickMs: number): void;
   /** Called when the channel closes, before the `onClose` handlers. */
@@ -97,13 +97,13 @@ const HOST_CLOCK: ConnectionClock = { announcedMs: () => Date.now(), nowMs: () =
 
 /** Creates one end of an RPC connection. The client side immediately sends its opening `hello` message. */
 export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
-  const { peer, side, writer, bytesMax, clock = HOST_CLOCK, known } = options;
-  let isOpen = known !== undefined;
+  const { peer, side, writer, bytesMax, clock = HOST_CLOCK, peerHello } = options;
+  let isOpen = peerHello !== undefined;
   /**
    * The peer's feature level and clock offset. The initial value is a placeholder: no request is served until the
    * peer's `hello` message has replaced it.
    */
-  let hello: PeerHello = known ?? { level: FIRST_LEVEL };
+  let hello: PeerHello = peerHello ?? { level: FIRST_LEVEL };
   let closedReason: string | undefined;
   let closeError: ClusterError | undefined;
   const closeHandlers: ((reason: string, error?: ClusterError) => void)[] = [];
@@ -146,7 +146,7 @@ export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
   };
   const serving = createServing(connection, {
     ...options,
-    answer: (payload) => {
+    respond: (payload) => {
       writer.add(payload);
       if (writer.isStuck) close("the peer is not reading its responses");
     },
@@ -213,7 +213,7 @@ export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
     refuse,
   });
 
-  if (side === "client" && !known) sendHello();
+  if (side === "client" && !peerHello) sendHello();
   return {
     connection,
     opened: opening.promise,

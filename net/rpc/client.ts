@@ -89,10 +89,10 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
     rejectUnauthorized: false,
   });
   try {
-    const { peer, hasEnded } = inspectPeer(socket, trust);
+    const { peer, expiry } = inspectPeer(socket, trust);
     const authError = (reason: string) =>
       new ClusterError("unauthenticated", `Cannot use the node at ${addr}: ${reason}`);
-    if (hasEnded && !options.allowExpired) throw expiredCertificateError(addr, hasEnded);
+    if (expiry && !options.allowExpired) throw expiredCertificateError(addr, expiry);
     if (peer.nodeId === undefined) throw authError("it presented no certificate");
     if (expectRole !== "any" && peer.role !== expectRole)
       throw authError(`it is a ${peer.role}, not a ${expectRole}`);

@@ -27,7 +27,7 @@ export const FRAME_BYTES_MAX_WORKER = 16 * 1024 * 1024;
 
 export type ConnectionOptions = Omit<
   RpcChannelOptions,
-  "writer" | "bytesMax" | "known" | "localAddress" | "setTick" | "onEnd"
+  "writer" | "bytesMax" | "peerHello" | "localAddress" | "setTick" | "onEnd"
 > & {
   socket: TLSSocket;
   /** Called with the size of each received chunk. */

@@ -87,7 +87,7 @@ export function noteToAll<N extends RpcNote>(
  */
 export function createRelayed(options: {
   mustTake(manager: RpcConnection): void;
-  serving(): Omit<ServingOptions, "answer">;
+  serving(): Omit<ServingOptions, "respond">;
   onSilent(nodes: RpcConnection[]): void;
 }): Relayed {
   const relays = new Map<RpcConnection, RelayState>();
@@ -111,7 +111,7 @@ export function createRelayed(options: {
       side: "server",
       writer,
       bytesMax: FRAME_BYTES_MAX_WORKER,
-      known: { level, ...(aheadMs === undefined ? {} : { aheadMs }) },
+      peerHello: { level, ...(aheadMs === undefined ? {} : { aheadMs }) },
       setTick: (tickMs) => void relay.note("relay-tick", { id, tickMs }),
       onEnd: () => nodes.delete(id),
     });

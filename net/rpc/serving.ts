@@ -61,7 +61,7 @@ export type ServingOptions = {
   /** Called when a handler throws anything but a ClusterError, which indicates a bug. */
   onHandlerError?: ((method: string, error: unknown) => void) | undefined;
   /** Sends an encoded response. */
-  answer(payload: Uint8Array): void;
+  respond(payload: Uint8Array): void;
 };
 
 export type Serving = {
@@ -73,7 +73,7 @@ export type Serving = {
 /** Creates the server side of a connection. Handlers receive `connection` to identify the caller. */
 export function createServing(connection: RpcConnection, options: ServingOptions): Serving {
   const { peer } = connection;
-  const { handlers = {}, notes = {}, answer } = options;
+  const { handlers = {}, notes = {}, respond } = options;
   /**
    * The handlers for each kind of one-way message (note). They receive only bodies that passed that message's schema.
    */
@@ -127,7 +127,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     } finally {
       servingCount--;
     }
-    answer(payload);
+    respond(payload);
   };
 
   const onNote: RpcConnection["onNote"] = (note, handler) => {
@@ -146,7 +146,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
       const limit = peer.nodeId === undefined ? SERVING_UNAUTHENTICATED_MAX : SERVING_MAX;
       if (servingCount >= limit) {
         const message = `This connection has reached its limit of ${limit} concurrent requests`;
-        answer(encodeError(id, { code: "busy", message }));
+        respond(encodeError(id, { code: "busy", message }));
         return;
       }
       servingCount++;

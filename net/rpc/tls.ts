@@ -62,15 +62,15 @@ export function contextOptions(identity: TlsIdentity): SecureContextOptions {
 }
 
 /**
- * The result of verifying a peer's certificate. If the certificate has expired, `hasEnded` is set and `peer` must not
+ * The result of verifying a peer's certificate. If the certificate has expired, `expiry` is set and `peer` must not
  * be trusted.
  */
-export type InspectedPeer = { peer: PeerIdentity; hasEnded?: CertificateExpiry };
+export type InspectedPeer = { peer: PeerIdentity; expiry?: CertificateExpiry };
 export type CertificateExpiry = { nodeId: string; endMs: UnixMs; nowMs: UnixMs };
 
 /**
  * Verifies the peer's certificate and returns its identity. An expired certificate is not an error here, but is
- * reported in `hasEnded`. If the peer has no certificate, only its address is set.
+ * reported in `expiry`. If the peer has no certificate, only its address is set.
  * @throws {ClusterError} with code `unauthenticated` if this cluster did not issue the certificate.
  */
 export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
@@ -101,7 +101,7 @@ export function inspectPeer(socket: TLSSocket, trust: Trust): InspectedPeer {
   const peer = { nodeId, clusterId, role, certificate: summarizeCertificate(certificate), address };
   const endMs = Math.min(identity.notAfterMs, Date.parse(issuer.validTo));
   const nowMs = expiryCheckTimeMs(trust);
-  return nowMs > endMs ? { peer, hasEnded: { nodeId, endMs, nowMs } } : { peer };
+  return nowMs > endMs ? { peer, expiry: { nodeId, endMs, nowMs } } : { peer };
 }
 
 /** OpenSSL's error codes for invalid dates, as Bun and Node report them. */
@@ -119,16 +119,16 @@ function hasNodeKeyUsage({ keyUsage }: { keyUsage?: string[] | undefined }): boo
  * @throws {ClusterError} with code `unauthenticated` if the certificate is not valid in this cluster.
  */
 export function verifyPeer(socket: TLSSocket, trust: Trust): PeerIdentity {
-  const { peer, hasEnded } = inspectPeer(socket, trust);
-  if (!hasEnded) return peer;
+  const { peer, expiry } = inspectPeer(socket, trust);
+  if (!expiry) return peer;
   const { certificate, address } = peer;
-  const { nodeId, endMs, nowMs } = hasEnded;
+  const { nodeId, endMs, nowMs } = expiry;
   if (certificate && nowMs <= endMs + EXPIRED_MS_MAX) {
     return { expiredNodeId: nodeId, certificate, address };
   }
   throw new ClusterError(
     "unauthenticated",
-    `Cannot accept the certificate of ${address}: ${describeExpiry(hasEnded)}`,
+    `Cannot accept the certificate of ${address}: ${describeExpiry(expiry)}`,
   );
 }
 

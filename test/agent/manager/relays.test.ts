@@ -89,7 +89,7 @@ async function startManager(id: string, managers: Managers): Promise<TestManager
     connection.setTick(500);
     return { sessionId: `${id}-${sessions.length}`, heartbeatPeriodMs: 1_000, managers: [] };
   };
-  const serving: Omit<ServingOptions, "answer"> = {
+  const serving: Omit<ServingOptions, "respond"> = {
     handlers: relays.handlers({
       "session-open": open,
       heartbeat: async ({ sessionId }, { peer }) => ({
