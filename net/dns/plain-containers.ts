@@ -5,6 +5,7 @@
  * The main thread supplies the list (agent/node/local/container-dns.ts). The list is saved to disk, because after a
  * restart the DNS server runs before the agent has queried the Docker Engine.
  */
+import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { reasonOf } from "../../core/errors.ts";
 import { readText, writeAtomically } from "../pki/atomic-file.ts";
@@ -110,7 +111,11 @@ export function openPlainContainers(dir: string): PlainContainers {
       const isSame = Bun.deepEquals(config, current);
       const problems = apply(config);
       try {
-        if (!isSame) writeAtomically(path, JSON.stringify(config), 0o600);
+        if (!isSame) {
+          // On a node that has just joined, the mesh thread has not created the directory yet.
+          mkdirSync(dir, { recursive: true, mode: 0o700 });
+          writeAtomically(path, JSON.stringify(config), 0o600);
+        }
       } catch (error) {
         problems.push(`Failed to write ${path}: ${reasonOf(error)}`);
       }
