@@ -32,10 +32,11 @@ import { systemRandom } from "./host/random.ts";
 import { outliveAgent } from "./socket/held-socket.ts";
 import { guardHostSocket } from "./socket/take-host-socket.ts";
 import { keepReleasingBinaryPages } from "./host/binary-pages.ts";
-import { notifySystemd } from "./host/systemd.ts";
+import { extendSystemdTimeout, notifySystemd } from "./host/systemd.ts";
 import { VERSION } from "./host/version.ts";
 import { createHostUpgrade } from "./upgrade/host-upgrade.ts";
 import { restartBlocker } from "./upgrade/quorum-check.ts";
+import { reasonToStop } from "./node/session/shutdown-notice.ts";
 
 export type AgentOptions = {
   dataDir: string;
@@ -172,15 +173,18 @@ export async function runAgent(options: AgentOptions): Promise<void> {
     isStopping = true;
     log.info({ why }, "Stopping");
     if (!then) notifySystemd("STOPPING=1");
-    const late = setTimeout(
-      () => fatal("Failed to stop before the timeout", { afterMs: STOP_TIMEOUT_MS }),
-      STOP_TIMEOUT_MS,
-    );
     (async () => {
+      const reason = then ? "upgrades" : await extendSystemdTimeout(reasonToStop(log));
+      // The API stays open meanwhile, because tasks such as reverse proxies use it.
+      if (reason === "shuts-down") await extendSystemdTimeout(node.shutDownTasks());
+      const late = setTimeout(
+        () => fatal("Failed to stop before the timeout", { afterMs: STOP_TIMEOUT_MS }),
+        STOP_TIMEOUT_MS,
+      );
       await front.close();
       held?.release();
       await Promise.all([tlsFront?.close(), formation?.stop()]);
-      await node.stop(then && "upgrades");
+      await node.stop(reason);
       await inner.stop(true);
       await streams.stop();
       clearTimeout(late);

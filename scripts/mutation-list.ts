@@ -357,7 +357,7 @@ export const MUTATIONS: readonly Mutation[] = [
     simulator: "cluster",
     profile: "silences",
     file: "core/dispatcher/sessions.ts",
-    find: "      if (nowMs < presence.reportDeadlineMs && isReturning(view, node)) continue;",
+    find: "      if (nowMs < presence.reportDeadlineMs && isReturning(view, node, presence.session)) continue;",
     replace: "",
   },
   {

@@ -31,3 +31,19 @@ export function notifySystemd(state: string): void {
   libc.symbols.sendto(fd, ptr(message), message.length, 0, ptr(address), length);
   libc.symbols.close(fd);
 }
+
+const EXTEND_PERIOD_MS = 5_000;
+/** The time that remains for the rest of the stop, like TimeoutStopSec in the unit. */
+const EXTEND_BY_MS = 30_000;
+
+/** Keeps systemd's stop timeout from expiring until `work` has settled. `work` must have its own deadline. */
+export async function extendSystemdTimeout<T>(work: Promise<T>): Promise<T> {
+  const extend = () => notifySystemd(`EXTEND_TIMEOUT_USEC=${EXTEND_BY_MS * 1_000}`);
+  const timer = setInterval(extend, EXTEND_PERIOD_MS);
+  extend();
+  try {
+    return await work;
+  } finally {
+    clearInterval(timer);
+  }
+}

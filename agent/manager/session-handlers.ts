@@ -37,7 +37,10 @@ type NodeSession = {
 };
 
 export type NodeSessions = {
-  handlers: Pick<RpcHandlers, "session-open" | "heartbeat" | "report-status" | "farewell">;
+  handlers: Pick<
+    RpcHandlers,
+    "session-open" | "heartbeat" | "report-status" | "farewell" | "shutdown-progress"
+  >;
   onAssignmentsApplied(
     connection: RpcConnection,
     applied: RpcNotes["assignments-applied"]["body"],
@@ -192,6 +195,13 @@ export function createNodeSessions(options: {
         await manager.state.request({ type: "farewell", nodeId, farewell });
         log.info({ node: nodeId, farewell }, "A node reported that its agent is stopping");
         return {};
+      },
+      "shutdown-progress": async (_params, connection) => {
+        callers.requireLeader();
+        const nodeId = callers.idOf(connection);
+        const response = await manager.state.request({ type: "shutdown-progress", nodeId });
+        assert(response.type === "shutdown-progress", "unexpected response to shutdown-progress");
+        return response.progress;
       },
     },
     onAssignmentsApplied: (connection, applied) => {

@@ -19,7 +19,7 @@ import { waitForDiskSpace } from "../manager/manager-disk.ts";
 import { logNodeStates } from "../manager/node-log.ts";
 import { LOCKED } from "../sealing/lock.ts";
 import { createApiDeps } from "./api-deps.ts";
-import { reasonToStop } from "./session/shutdown-notice.ts";
+import { shutDownTasks } from "./lifecycle/host-shutdown.ts";
 import { resumeMember, stopNode } from "./lifecycle/resume.ts";
 import { createHostDeps } from "./host-deps.ts";
 import { joinCluster } from "./lifecycle/join.ts";
@@ -43,11 +43,10 @@ export type Node = {
   api: ApiDeps;
   /** Starts the node. If node.json shows that it belongs to a cluster, the node resumes its role in that cluster. */
   start(): Promise<void>;
-  /**
-   * Stops the node. `reason` tells the leader why the agent is stopping. Without a reason, the agent asks systemd
-   * whether the host is shutting down.
-   */
-  stop(reason?: ShutdownReason): Promise<void>;
+  /** Takes the node's tasks out of service and stops them. Call it before `stop` if the host is shutting down. */
+  shutDownTasks(): Promise<void>;
+  /** Stops the node and reports `reason` to the leader. Containers keep running. */
+  stop(reason: ShutdownReason): Promise<void>;
   /**
    * Returns why the node is not fully working. Returns undefined if it is working, or if it is merely waiting for an
    * operator to join or unlock it.
@@ -116,13 +115,14 @@ export function createNode(options: NodeOptions): Node {
         }
       }),
     notReadyReason: () => formatError?.message ?? notReadyReason(now, api.localNode()),
+    shutDownTasks: () => shutDownTasks(life),
     stop: async (reason) => {
       addressWatch.stop();
       addressFollower?.stop();
       host.attachmentNames.stop();
       host.encryption.stop();
       host.clock.stop();
-      await stopNode(life, reason ? Promise.resolve(reason) : reasonToStop());
+      await stopNode(life, reason);
       await host.composeThread.close();
     },
   };

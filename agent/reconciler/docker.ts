@@ -65,6 +65,8 @@ export type EngineEvent = {
   containerId?: string;
   /** The exit code and time, if the event reports that the container exited. */
   end?: ContainerExit;
+  /** True if the engine sent a signal to the container. */
+  isSignal?: boolean;
   /** True when an object was destroyed, or a container was disconnected from a network. */
   isGone?: boolean;
   /** True for plugin and daemon events, after which the node's description may have changed. */
@@ -414,6 +416,7 @@ function parseEvent(line: string): EngineEvent | undefined {
       ...(containerId ? { containerId } : {}),
       ...(hasEnded ? { end: { exitCode: Number(exitCode), finishedAtMs } } : {}),
       ...(isGone ? { isGone } : {}),
+      ...(event.Action === "kill" ? { isSignal: true } : {}),
     };
   } catch (error) {
     // Ignore a truncated line, which a dying engine can send. Losing an event is safe, because the periodic inspection

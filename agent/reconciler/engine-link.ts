@@ -118,7 +118,8 @@ export function createEngineLink(options: {
   const open = async () => {
     // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
-      onEvent: ({ containerId, end, isGone, isOfEngine }) => {
+      onEvent: ({ containerId, end, isGone, isOfEngine, isSignal }) => {
+        if (containerId && isSignal) observer.noteSignal(containerId);
         if (containerId && end) observer.noteEnd(containerId, end);
         if (isGone) output({ type: "container-gone" });
         if (isOfEngine) isDescriptionDue = true;

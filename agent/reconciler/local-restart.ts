@@ -76,16 +76,24 @@ export function planLocalRestart(
   if (nowMs < atMs) return { atMs };
   const startsMs = isRun ? [] : (record.again?.startsMs ?? []);
   const begunAtMs = isRun ? clusterMs : record.again?.runAtMs;
-  const { process: _process, engineStoppedAtMs: _stoppedAtMs, ...kept } = record;
+  const {
+    process: _process,
+    engineStoppedAtMs: _stoppedAtMs,
+    isStoppedForHost: _isStopped,
+    ...kept
+  } = record;
   const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;
-  const { err, message: ___, isOomKilled: _isOomKilled, ...facts } = status;
+  const { err, message: ___, isOomKilled: _isOomKilled, isInterrupted, ...facts } = status;
   const hasRun = container?.state === "exited";
   return {
     record: {
       ...rest,
       again: {
         endedAtMs: hasRun ? (container.finishedAtMs ?? 0) : 0,
-        startsMs: [...startsMs, ...(isRun || hasEndedWithHost ? [] : [nowMs])].slice(-STARTS_MAX),
+        startsMs: [
+          ...startsMs,
+          ...(isRun || hasEndedWithHost || isInterrupted ? [] : [nowMs]),
+        ].slice(-STARTS_MAX),
         ...(begunAtMs === undefined ? {} : { runAtMs: begunAtMs }),
       },
       status: {
@@ -119,7 +127,7 @@ function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs 
   // For a job the exit code still counts, because the job may have finished.
   const isLost = record.hasEndedWithHost && task.jobIteration === undefined;
   if (!mayRestart(policy, isLost ? task : { ...task, status }, [])) return undefined;
-  if (record.hasEndedWithHost) return nowMs;
+  if (record.hasEndedWithHost || status.isInterrupted) return nowMs;
   if (!hasAttemptLeft(policy, status.atMs, again?.startsMs ?? [])) return undefined;
   // An exit time in the future means that the clock was set back, so do not wait for it.
   return status.atMs > nowMs ? nowMs : status.atMs + restartDelayMs(policy);

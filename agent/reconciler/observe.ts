@@ -47,6 +47,9 @@ export type Observer = {
   markStale(container: string, taskId?: string): void;
   /** Records an exit event, which preserves the exit code if the container is removed before it is inspected. */
   noteEnd(containerId: string, end: ContainerExit): void;
+  noteSignal(containerId: string): void;
+  /** Returns true if `noteSignal` was called for the container's current run. */
+  wasSignalled(containerId: string): boolean;
   /** Makes the next `observe` call list the networks again. */
   markNetworksStale(): void;
   /** Makes the next `observe` call list and inspect all containers and networks again. */
@@ -68,6 +71,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   /** The last known state of each container, by container ID. */
   const seen = new Map<string, ObservedContainer>();
   const ends = new Map<string, ContainerExit>();
+  /** The start time of each container when the engine last sent it a signal. */
+  const signalled = new Map<string, number | undefined>();
   let networks = new Map<string, ObservedNetwork>();
   /** The containers to inspect in the next `observe` call. */
   const stale: References = new Map();
@@ -81,6 +86,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
   let areNetworksStale = true;
 
   const drop = (id: string) => {
+    signalled.delete(id);
     seen.delete(id);
     ends.delete(id);
   };
@@ -174,6 +180,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
     noteEnd: (containerId, end) => {
       if (seen.has(containerId)) ends.set(containerId, end);
     },
+    noteSignal: (id) => void (seen.has(id) && signalled.set(id, seen.get(id)?.startedAtMs)),
+    wasSignalled: (id) => signalled.has(id) && signalled.get(id) === seen.get(id)?.startedAtMs,
     markNetworksStale: () => {
       areNetworksStale = true;
     },

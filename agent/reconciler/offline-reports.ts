@@ -28,6 +28,8 @@ export type OfflineReports = {
    * stopped a fixed time after that, and an agent restart must not reset this timer.
    */
   storeLossTime(): void;
+  /** From now on, publishes that no local task can receive traffic. Called when the host is shutting down. */
+  withdrawAll(): void;
 };
 
 export function createOfflineReports(deps: {
@@ -40,7 +42,11 @@ export function createOfflineReports(deps: {
   const { set, records, alone, nowMs, output } = deps;
   let lastServing: string | undefined;
   let lastAwaited = "";
+  let isWithdrawn = false;
   return {
+    withdrawAll: () => {
+      isWithdrawn = true;
+    },
     publishServing: () => {
       const fromMs = alone.fromMs();
       if (fromMs === undefined || nowMs() < fromMs) {
@@ -48,7 +54,7 @@ export function createOfflineReports(deps: {
         return fromMs;
       }
       const desiredIds = [...set.now().tasks.values()]
-        .filter(({ desiredState }) => desiredState === "running")
+        .filter(({ desiredState }) => desiredState === "running" && !isWithdrawn)
         .map(({ id }) => id);
       const taskIds = desiredIds
         .filter((id) => {

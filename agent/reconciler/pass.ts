@@ -22,6 +22,7 @@ import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskStep } from "./task-step.ts";
+import type { HostShutdown } from "./host-shutdown.ts";
 
 /**
  * The maximum number of status changes of one task in one iteration of the reconciler loop. It guards against an
@@ -39,6 +40,7 @@ export type PassInputs = {
    * state are gone.
    */
   onWiped: (() => void) | undefined;
+  hostShutdown?: HostShutdown;
 };
 
 export type PassDeps = {
@@ -106,6 +108,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       elsewhere: inputs.elsewhere,
       aloneFromMs: alone.fromMs(),
       lostAtMs: alone.lostAtMs(),
+      hostShutdown: inputs.hostShutdown,
     };
     const plan = reportAll(input);
     processes.track(containers);

@@ -20,6 +20,7 @@ import {
   type TaskRecord,
   type TaskStep,
 } from "./task-step.ts";
+import type { HostShutdown } from "./host-shutdown.ts";
 
 export type PlanInput = {
   /** The assigned tasks, by ID. */
@@ -45,6 +46,7 @@ export type PlanInput = {
   lostAtMs?: UnixMs | undefined;
   /** The tasks on other nodes that local tasks depend on. Absent until they are known. */
   elsewhere?: readonly RemoteTask[] | undefined;
+  hostShutdown?: HostShutdown | undefined;
 };
 
 export type ReconcilerPlan = { steps: TaskStep[]; wakeAtMs?: UnixMs };
@@ -71,6 +73,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       aheadMs: input.aheadMs,
       aloneFromMs: input.aloneFromMs,
       stopAtMs,
+      hostShutdown: input.hostShutdown,
       heldUntilMs: task && heldAfterBoot(task, input),
     });
     // Delay the start while another container of the same stateful slot is running. No timer is needed, because that

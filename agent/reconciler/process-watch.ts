@@ -36,6 +36,7 @@ export function startProcessWatch(options: {
   set: Pick<DesiredSet, "now">;
   records: TaskRecords;
   engine: Pick<EngineLink, "outage" | "probe" | "hasStopped" | "hasLiveRestore">;
+  wasSignalled(containerId: string): boolean;
   nowMs(): number;
   /**
    * Called after a process check that reported a task status. During an engine outage, it is called after every check.
@@ -69,6 +70,7 @@ export function startProcessWatch(options: {
         exitedForMs: exitedAtMs === undefined ? undefined : steadyMs - exitedAtMs,
         isEngineDown,
         stopsContainers: engine.hasStopped() && !engine.hasLiveRestore(),
+        wasSignalled: options.wasSignalled(record.status.container?.id ?? ""),
         nowMs: options.nowMs(),
       });
       if (!next) continue;

@@ -62,6 +62,8 @@ export type ReconcilerInput =
   | { type: "image-seeded"; id: number }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
   | { type: "wipe" }
+  /** Stops all task containers because the host is shutting down. The response is `tasks-stopped`. */
+  | { type: "stop-tasks" }
   /** Stops the reconciler and leaves the containers running. The response is `done`. */
   | { type: "stop" };
 
@@ -70,6 +72,8 @@ export type ReconcilerResponse =
   | { type: "description"; description: NodeDescription }
   | { type: "use"; use: LocalUsage }
   | { type: "kept"; isKept: boolean }
+  /** `left` has the names of the containers that are still running. */
+  | { type: "tasks-stopped"; left: string[] }
   | { type: "done" };
 
 export type ReconcilerOutput =

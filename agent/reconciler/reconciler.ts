@@ -39,6 +39,7 @@ import { createStepRunner } from "./step-runner.ts";
 import { createTaskRecords } from "./task-records.ts";
 import type { TaskRecord } from "./task-step.ts";
 import { createDesiredSet } from "./desired-set.ts";
+import { stopForShutdown } from "./host-shutdown.ts";
 
 export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
@@ -86,6 +87,8 @@ export type Reconciler = {
    * records in node.db are then kept.
    */
   wipe(): Promise<void>;
+  /** Stops all task containers for a host shutdown, and returns the names of those that did not stop. */
+  stopTasks(): Promise<string[]>;
   stop(): Promise<void>;
 };
 
@@ -137,6 +140,7 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     set,
     records,
     engine,
+    wasSignalled: observer.wasSignalled,
     nowMs,
     onChecked: () => void offline.publishServing(),
   });
@@ -148,6 +152,8 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     alone.managerReached();
     offline.storeLossTime();
   };
+  const running = () =>
+    [...look.seen().containers.values()].filter(({ state }) => state === "running");
   wake();
 
   return {
@@ -159,7 +165,7 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
       wake();
     },
     describe: engine.describe,
-    running: () => [...look.seen().containers.values()].filter(({ state }) => state === "running"),
+    running,
     engineDataDir: engine.dataDir,
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);
@@ -206,6 +212,22 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
       steps.attempts.clear();
       journal.clear();
     },
+    stopTasks: () =>
+      stopForShutdown({
+        set,
+        running,
+        isBusy: () => steps.isRunning("start") || steps.isRunning("stop"),
+        isOffline: () => alone.lostAtMs() !== undefined,
+        isEngineDown: () => engine.outage() !== undefined,
+        drainConnections: ports.drainConnections,
+        enter: (stage) => {
+          inputs.hostShutdown = stage;
+          processes.stop();
+          steps.removeStopLimit();
+          offline.withdrawAll();
+          wake();
+        },
+      }),
     stop: async () => {
       const ended = loop.stop();
       processes.stop();

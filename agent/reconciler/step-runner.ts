@@ -18,6 +18,9 @@ export type FinishedStep = { taskId: string; step: EngineStep; outcome: StepOutc
 export type StepRunner = {
   attempts: Map<string, Attempt>;
   busyTaskIds(): Set<string>;
+  isRunning(type: EngineStep["type"]): boolean;
+  /** Lets all containers stop at once, so that their grace periods do not add up during a host shutdown. */
+  removeStopLimit(): void;
   /**
    * Starts a step, unless too many steps of its kind are running. In that case it does nothing, and the reconciler
    * plans the step again later.
@@ -46,6 +49,7 @@ export type StepRunner = {
 export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): StepRunner {
   const attempts = new Map<string, Attempt>();
   const busy = new Map<string, { step: EngineStep; abort: AbortController }>();
+  const limits = { ...STEPS_MAX };
   let ended: FinishedStep[] = [];
 
   const noteAttempt = ({ taskId, step, outcome }: FinishedStep) => {
@@ -72,10 +76,14 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
   return {
     attempts,
     busyTaskIds: () => new Set(busy.keys()),
+    isRunning: (type) => [...busy.values()].some(({ step }) => step.type === type),
+    removeStopLimit: () => {
+      limits.stop = Number.POSITIVE_INFINITY;
+    },
     begin: (step, run) => {
       const { taskId } = step;
       const alike = [...busy.values()].filter((other) => other.step.type === step.type);
-      if (alike.length >= STEPS_MAX[step.type]) return;
+      if (alike.length >= limits[step.type]) return;
       const abort = new AbortController();
       busy.set(taskId, { step, abort });
       run(abort.signal).then((outcome) => {

@@ -34,6 +34,8 @@ export type ProcessSituation = {
   isEngineDown: boolean;
   /** True if the engine is stopping or restarting without live-restore, which stops every container. */
   stopsContainers: boolean;
+  /** True if the engine reported that it sent a signal to the container. */
+  wasSignalled?: boolean;
   nowMs: UnixMs;
 };
 
@@ -47,7 +49,9 @@ export function stepWithoutEngine(
 ): TaskRecord | undefined {
   const { exitedForMs, isEngineDown, stopsContainers, nowMs } = situation;
   const { status } = record;
-  const end = (next: Pick<TaskStatus, "state" | "message" | "err">): TaskRecord => {
+  const end = (
+    next: Pick<TaskStatus, "state" | "message" | "err" | "isInterrupted">,
+  ): TaskRecord => {
     const { hasExited: _, isAwaitingPorts: __, err: ___, container, ...facts } = status;
     // The real exit code is unknown. Use 255, as Docker does for a container whose exit code was lost.
     const ended = container && {
@@ -67,7 +71,9 @@ export function stepWithoutEngine(
   const mayHaveExited = record.process
     ? exitedForMs !== undefined
     : taskStateAtLeast(status.state, "starting");
-  if (stopsContainers && mayHaveExited && !isJob && !hasEndedWithEngine) {
+  // A job that got no signal may have finished just before the engine stopped.
+  const mayHaveFinished = isJob && !situation.wasSignalled;
+  if (stopsContainers && mayHaveExited && !mayHaveFinished && !hasEndedWithEngine) {
     const marked = { ...record, engineStoppedAtMs: nowMs };
     return stepWithoutEngine(task, marked, situation) ?? marked;
   }
@@ -77,10 +83,10 @@ export function stepWithoutEngine(
   const needsExitCode = !restartsAlways && !hasEndedWithEngine;
   const waitMs = isJob ? JOB_EXIT_CODE_WAIT_MS : EXIT_CODE_WAIT_MS;
   if (exitedForMs >= (isEngineDown && !needsExitCode ? FAIL_AFTER_MS : waitMs)) {
-    const err = hasEndedWithEngine
-      ? ENDED_WITH_ENGINE
-      : "container exited, and the Docker Engine did not report its exit code";
-    return end({ state: "failed", message: status.message, err });
+    const cause = hasEndedWithEngine
+      ? { err: ENDED_WITH_ENGINE, isInterrupted: true }
+      : { err: "container exited, and the Docker Engine did not report its exit code" };
+    return end({ state: "failed", message: status.message, ...cause });
   }
   const isDue = isEngineDown || exitedForMs >= WITHDRAW_AFTER_MS;
   if (!isDue || status.state !== "running" || status.hasExited) return undefined;

@@ -35,6 +35,7 @@ import {
   planLocalRestart,
   type LocalRestarts,
 } from "./local-restart.ts";
+import type { HostShutdown } from "./host-shutdown.ts";
 
 /**
  * The operations on a task that call the Docker Engine. Success is confirmed by inspecting the container afterwards,
@@ -73,6 +74,8 @@ export type TaskRecord = {
   again?: LocalRestarts;
   /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
+  /** Set before this node stops the container for a host shutdown. The task then fails, whatever its exit code. */
+  isStoppedForHost?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
   /**
@@ -112,6 +115,7 @@ export type Attempt = {
 };
 
 export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
+const ENDED_WITH_HOST = "container stopped because its host shut down";
 
 const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;
@@ -149,6 +153,7 @@ export type TaskSituation = {
   nowMs: UnixMs;
   /** How far `nowMs` is ahead of the cluster's time. */
   aheadMs?: number | undefined;
+  hostShutdown?: HostShutdown | undefined;
 };
 
 /**
@@ -178,6 +183,8 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
     if (container?.state === "running") return stop(situation, container);
     return report(task, record, situation, { state: "shutdown", message: "shutdown" });
   }
+
+  if (situation.hostShutdown) return stepHostShutdown(task, record, situation);
 
   const { stopAtMs, nowMs } = situation;
   if (stopAtMs !== undefined && nowMs >= stopAtMs) {
@@ -220,9 +227,24 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   }
 }
 
+/** Starts nothing and leaves the task's status unchanged until the next boot (host-shutdown.ts). */
+function stepHostShutdown(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
+  const { container, hostShutdown } = situation;
+  if (
+    container?.state === "exited" &&
+    record.status.state === "running" &&
+    !record.isStoppedForHost
+  ) {
+    return finish(task, record, situation, container);
+  }
+  if (hostShutdown !== "stopping" || container?.state !== "running") return {};
+  if (record.isStoppedForHost) return stop(situation, container);
+  return reportStep(task, { ...record, isStoppedForHost: true });
+}
+
 function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { aloneFromMs, heldUntilMs = 0, nowMs, aheadMs = 0, container } = situation;
-  if (aloneFromMs === undefined) return {};
+  if (aloneFromMs === undefined || situation.hostShutdown) return {};
   const fromMs = Math.max(aloneFromMs, heldUntilMs);
   const again = planLocalRestart(task, record, { fromMs, nowMs, aheadMs, container });
   if (!again) return {};
@@ -287,7 +309,8 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
       // The container exited before it was seen running. If it has no health check, report `running` now and the exit
       // in the next step. If it has one, it never became healthy, so report only the exit.
-      return container.health === undefined
+      // The same holds for a container that a shutdown stopped, whose task must not get traffic.
+      return container.health === undefined && interruptionOf(task, record, container) === undefined
         ? report(task, record, situation, { state: "running", message: "started" })
         : finish(task, record, situation, container);
     default:
@@ -367,8 +390,11 @@ function finish(
 ): StepDecision {
   const atMs = container.finishedAtMs ?? situation.nowMs;
   const { exitCode } = container;
-  if ((container.startedAtMs ?? Infinity) <= (record.engineStoppedAtMs ?? -Infinity)) {
-    return fail(task, record, situation, ENDED_WITH_ENGINE, atMs);
+  const cause = interruptionOf(task, record, container);
+  if (cause !== undefined) {
+    const { message } = record.status;
+    const failed = { state: "failed", message, err: cause, isInterrupted: true, atMs } as const;
+    return report(task, record, situation, failed);
   }
   if (exitCode === 0 && !record.isUnhealthy) {
     return report(task, record, situation, { state: "complete", message: "finished", atMs });
@@ -385,6 +411,19 @@ function finish(
     isOomKilled: true,
     atMs,
   });
+}
+
+/** Returns the task's error if a shutdown of the host or the engine stopped its container. */
+function interruptionOf(
+  task: Task,
+  record: TaskRecord,
+  { startedAtMs = Infinity, exitCode, oomKill }: ObservedContainer,
+): string | undefined {
+  if (record.isStoppedForHost) return ENDED_WITH_HOST;
+  if (startedAtMs <= (record.engineStoppedAtMs ?? -Infinity)) return ENDED_WITH_ENGINE;
+  // The agent did not see the host go down, so a job that exited with 0 may have finished before that.
+  const mayHaveFinished = task.jobIteration !== undefined && exitCode === 0;
+  return record.hasEndedWithHost && !mayHaveFinished && !oomKill ? ENDED_WITH_HOST : undefined;
 }
 
 function limitText(bytes: number): string {
@@ -439,7 +478,10 @@ function report(
   task: Task,
   record: TaskRecord,
   situation: TaskSituation,
-  next: Pick<TaskStatus, "state" | "message" | "isAwaitingPorts" | "isOomKilled"> & {
+  next: Pick<
+    TaskStatus,
+    "state" | "message" | "isAwaitingPorts" | "isOomKilled" | "isInterrupted"
+  > & {
     err?: string;
     atMs?: UnixMs;
   },

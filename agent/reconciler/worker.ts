@@ -96,6 +96,8 @@ export function startReconcilerWorker(): void {
         case "image-seeded":
           seeds.take(input);
           return undefined;
+        case "stop-tasks":
+          return { type: "tasks-stopped", left: await running().stopTasks() };
         case "wipe":
           await running().wipe();
           sampler?.forget();

@@ -43,6 +43,7 @@ import {
   isHeld,
   type Withdrawals,
 } from "./withdrawal.ts";
+import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
 /**
  * After a broadcast to all nodes, the dispatcher pauses for sessions × (SESSION_PAUSE_MS + items × ITEM_PAUSE_MS). With
@@ -328,8 +329,13 @@ function beginWithdrawals(
   changes: readonly Change[],
   nowMs: number,
 ): void {
-  for (const { table, id } of changes) {
-    const sent = table === "task" ? dispatch.table.items.get(`endpoint/${id}`) : undefined;
+  const taskIds = changes.flatMap(({ table, id }) => {
+    if (table === "task") return [id];
+    const isStopping = table === "node" && shutdownPhaseOf(view.node(id)) === "stopping";
+    return isStopping ? view.tasksByNode(id).map((task) => task.id) : [];
+  });
+  for (const id of taskIds) {
+    const sent = dispatch.table.items.get(`endpoint/${id}`);
     if (sent?.kind !== "endpoint") continue;
     const { isReady, nodeId } = sent.body;
     if (!isReady && mayServe(view.node(nodeId))) continue;

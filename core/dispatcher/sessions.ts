@@ -28,6 +28,7 @@ import { heartbeatPeriodOf, heartbeatTimeoutMs } from "../objects/node-absence.t
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type ShutdownReason, detectMassDisconnect, statusOfAbsent } from "./absence.ts";
+import { SHUTDOWN_MESSAGES, shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
 /**
  * How long a new leader waits for a node to connect, as a multiple of the heartbeat timeout. The wait is at least
@@ -374,7 +375,7 @@ export function planNodeStatus(
     if (presence.session) {
       if (presence.settled === node) continue;
       if (presence.wasReady && node.status.state === "down") continue;
-      if (nowMs < presence.reportDeadlineMs && isReturning(view, node)) continue;
+      if (nowMs < presence.reportDeadlineMs && isReturning(view, node, presence.session)) continue;
       const set = readyFields(node, presence.session);
       if (!set) presence.settled = node;
       if (set) actions.push({ type: "update", table: "node", id: node.id, set });
@@ -407,9 +408,11 @@ export function planNodeStatus(
  * Reports whether the node is marked down but still has tasks that are not known to be dead. Those tasks may have been
  * replaced in the meantime.
  */
-function isReturning(view: ClusterView, { id, status }: NodeObject): boolean {
+function isReturning(view: ClusterView, node: NodeObject, session: SessionInfo): boolean {
   const mayRun = (task: Task) => !isTaskDead(task.status.state);
-  return status.state === "down" && view.tasksByNode(id).some(mayRun);
+  // The only manager of a cluster is not marked down while it reboots.
+  const hasBooted = shutdownPhaseOf(node) !== undefined && shutdownPhaseOf(session) === undefined;
+  return (node.status.state === "down" || hasBooted) && view.tasksByNode(node.id).some(mayRun);
 }
 
 type SessionFields = Pick<
@@ -422,9 +425,11 @@ function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFie
   const set: Partial<SessionFields> = {};
   const { status } = node;
   const clock = describeAhead(session.clockAheadMs ?? 0);
-  const { firewall, engineOutage } = session.description;
-  const state = engineOutage ? "unknown" : "ready";
+  const { firewall, engineOutage, shutdown } = session.description;
+  const state =
+    shutdown === "stopping" ? "disconnected" : engineOutage || shutdown ? "unknown" : "ready";
   const message = [
+    shutdown && SHUTDOWN_MESSAGES[shutdown],
     engineOutage && describeOutage(engineOutage),
     firewall,
     clock && `${STATUS_TEXTS.clockSkewPrefix} is ${clock}: synchronize it`,

@@ -17,6 +17,7 @@ import type { Labels } from "../objects/object-meta.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
+import { isStoppedForShutdown } from "../placement/host-shutdown.ts";
 
 /**
  * The longest wait for all nodes to acknowledge that they have removed a task from their load balancers. That usually
@@ -104,7 +105,7 @@ function drainTimeMs(view: ClusterView, task: Task): number {
 function canProxySwitch(view: ClusterView, task: Task): boolean {
   const isUp = (replica: Task) =>
     isTaskAlive(replica) && replica.nodeId !== undefined && mayServe(view.node(replica.nodeId));
-  if (!isUp(task)) return false;
+  if (!isUp(task) && !isStoppedForShutdown(view, task)) return false;
   return view
     .tasksByService(task.serviceId)
     .some((other) => other.desiredState === "running" && isUp(other));
@@ -183,7 +184,8 @@ export function endWithdrawals(
 /** Reports whether the task is due to stop but may still get traffic. It gets none once its service is removed. */
 function isLeaving(view: ClusterView, task: Task): boolean {
   const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
-  if (isWanted || task.status.state !== "running" || !view.service(task.serviceId)) return false;
+  if (isWanted && !isStoppedForShutdown(view, task)) return false;
+  if (task.status.state !== "running" || !view.service(task.serviceId)) return false;
   return task.networks?.some(({ address }) => address !== undefined) ?? false;
 }
 

@@ -140,6 +140,11 @@ function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMai
     case "farewell":
       requireLeader(loop).farewell(input);
       return { type: "done" };
+    case "shutdown-progress":
+      return {
+        type: "shutdown-progress",
+        progress: requireLeader(loop).shutdownProgress(input.nodeId),
+      };
     case "pulse":
       leader?.pulse();
       return undefined;

@@ -53,6 +53,8 @@ import type { Change, StoreAction } from "../store/action.ts";
 import { splitPlan } from "../store/cut-plan.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
+import { shutdownProgress } from "../dispatcher/shutdown-progress.ts";
+import type { ShutdownProgress } from "../objects/host-shutdown.ts";
 
 /**
  * The leader runs its control loops this long after the last state change, but at most PLAN_DELAY_MS_MAX after the
@@ -135,6 +137,8 @@ export type Leader = {
   silentMembers(nodeIds: readonly string[]): void;
   /** Records that a node's agent announced a deliberate stop, and its reason. */
   farewell(notice: { nodeId: string; farewell: ShutdownReason }): void;
+  /** Returns the services that a node whose host is shutting down still has to wait for. */
+  shutdownProgress(nodeId: string): ShutdownProgress;
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
@@ -252,6 +256,10 @@ export function startLeader(deps: LeaderDeps): Leader {
       if (sessionId !== undefined) dropReceiver(dispatch, sessionId);
       planning.planNow();
     },
+    shutdownProgress: (nodeId) => {
+      dispatching.flush();
+      return shutdownProgress(view, dispatch.withdrawals, nodeId);
+    },
     pulse: () => {
       lastPulseMs = checkForStall(lastPulseMs);
     },
@@ -337,7 +345,13 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
     cancelRound?.();
     cancelWake?.();
   };
-  return { schedule, stop };
+  /** Runs the scheduled round now, if there is one. */
+  const flush = () => {
+    if (!cancelRound) return;
+    cancelRound();
+    runRound();
+  };
+  return { schedule, flush, stop };
 }
 
 /**

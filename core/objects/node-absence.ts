@@ -4,6 +4,7 @@
  * - `shoal.down-after=<duration>` applies after missed heartbeats. It suits hosts on unreliable links, or with tasks
  *   that are expensive to move. From five minutes up, a worker also sends only one heartbeat a minute, to save traffic.
  * - `shoal.restart-hold=<duration>` applies after the agent was stopped deliberately. `0` disables the extra wait.
+ * - `shoal.shutdown-wait=<duration>` is how long a host delays its shutdown for replacement tasks to start.
  */
 import { HEARTBEAT_MISSED_MAX, HEARTBEAT_PERIOD_MS_MAX } from "./cluster.ts";
 import { parseGoDurationMs } from "./go-duration.ts";
@@ -12,6 +13,10 @@ import type { Labels } from "./object-meta.ts";
 
 export const DOWN_AFTER_LABEL = "shoal.down-after";
 export const RESTART_HOLD_LABEL = "shoal.restart-hold";
+export const SHUTDOWN_WAIT_LABEL = "shoal.shutdown-wait";
+const SHUTDOWN_WAIT_MS_DEFAULT = 60_000;
+/** systemd forces a shutdown after 30 minutes, and the tasks must have time to stop before that. */
+const SHUTDOWN_WAIT_MS_MAX = 20 * 60_000;
 /**
  * How long the leader waits for a restarting agent before it reschedules the node's tasks. An agent restart takes about
  * ten seconds. This wait does not apply when the whole host reboots.
@@ -71,11 +76,18 @@ export function restartHoldMs({ spec }: Pick<NodeObject, "spec">, isUpgrade = fa
   return durationOf(spec.Labels, RESTART_HOLD_LABEL) ?? defaultMs;
 }
 
-/**
- * Validates the node labels `shoal.down-after` and `shoal.restart-hold`. Returns an error message, or undefined if they
- * are valid.
- */
+export function shutdownWaitMs({ spec }: Pick<NodeObject, "spec">): number {
+  const ms = durationOf(spec.Labels, SHUTDOWN_WAIT_LABEL) ?? SHUTDOWN_WAIT_MS_DEFAULT;
+  return Math.min(ms, SHUTDOWN_WAIT_MS_MAX);
+}
+
+/** Validates this file's node labels. Returns an error message, or undefined if they are valid. */
 export function absenceProblem(labels: Labels): string | undefined {
+  const wait = labels[SHUTDOWN_WAIT_LABEL];
+  const waitMs = durationOf(labels, SHUTDOWN_WAIT_LABEL) ?? Number.POSITIVE_INFINITY;
+  if (wait !== undefined && waitMs > SHUTDOWN_WAIT_MS_MAX) {
+    return `label ${SHUTDOWN_WAIT_LABEL}: "${wait}" is not a duration of at most 20m: use a value such as 0s, 90s or 5m`;
+  }
   for (const label of [DOWN_AFTER_LABEL, RESTART_HOLD_LABEL]) {
     if (labels[label] === undefined || durationOf(labels, label) !== undefined) continue;
     return `label ${label}: "${labels[label]}" is not a duration of at most 24h: use a value such as 60s, 5m or 1h30m`;

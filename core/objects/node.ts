@@ -2,6 +2,7 @@ import { STATUS_TEXTS } from "../frozen.ts";
 import type { UnixMs } from "../ids.ts";
 import type { EngineOutage } from "./engine-outage.ts";
 import type { Labels, ObjectMeta } from "./object-meta.ts";
+import type { ShutdownPhase } from "./host-shutdown.ts";
 
 export type NodeRole = "worker" | "manager";
 export type NodeAvailability = "active" | "pause" | "drain";
@@ -14,6 +15,8 @@ export type NodeAvailability = "active" | "pause" | "drain";
  * - `disconnected`: the node is unreachable, but not marked down yet (dispatcher/absence.ts). Its tasks get no traffic
  *   and are not replaced.
  * - `down`: the node is considered lost until it returns. Its tasks are replaced on other nodes, but not stopped.
+ *
+ * A node whose host is shutting down is first `unknown` and then `disconnected` (host-shutdown.ts).
  */
 export type NodeState = "unknown" | "down" | "ready" | "disconnected";
 
@@ -70,6 +73,8 @@ export type NodeDescription = {
    * API.
    */
   engineOutage?: EngineOutage;
+  /** Present from the start of a host shutdown until the host is back. Not in the Docker API. */
+  shutdown?: ShutdownPhase;
   /**
    * A message that says which labels, plugins or resources were left out because the description was too large
    * (node-description.ts). Not in the Docker API.

@@ -166,6 +166,11 @@ export type TaskStatus = {
   hasExited?: boolean;
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */
   isOomKilled?: boolean;
+  /**
+   * True if the task failed because its host or Docker Engine shut down. Such a failure is not the task's fault, so it
+   * uses up no restart attempt and fails no update.
+   */
+  isInterrupted?: boolean;
   /** The task's host-mode ports, with the host port numbers that the Docker Engine actually bound. */
   ports?: { Protocol: string; TargetPort: number; PublishedPort: number; PublishMode: "host" }[];
   /**
@@ -292,4 +297,9 @@ export function taskName(
   task: Pick<Task, "id" | "serviceName" | "slot" | "nodeId" | "jobIteration">,
 ): string {
   return `${task.serviceName}.${shownSlot(task) ?? task.nodeId ?? ""}.${task.id}`;
+}
+
+/** Reports whether the scheduler or allocator has rejected the task, so that waiting longer is pointless. */
+export function isUnschedulable({ status }: Pick<Task, "status">): boolean {
+  return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }

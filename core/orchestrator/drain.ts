@@ -10,6 +10,8 @@
  * - A task with an outdated spec is left for the rolling update to replace. The drain moves it only if that update is
  *   paused or cannot schedule the new task.
  *
+ * Tasks leave a host that is shutting down in the same way (placement/host-shutdown.ts).
+ *
  * Progress is derived from the store. A slot counts as moving until its newest task is running. This includes slots
  * that are being updated. It excludes slots whose previous task exited by itself, so that a crash loop cannot block a
  * drain.
@@ -21,7 +23,7 @@
  */
 import type { TaskId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
-import { type Task, taskStateAtLeast } from "../objects/task.ts";
+import { isUnschedulable, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { endOfWait, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
 import { progressDeadlineMs } from "./progress-deadline.ts";
 import { canPrepareSuccessor, isPreparedFor, isReadyFor } from "./prepared-update.ts";
@@ -142,6 +144,10 @@ function shouldStopFor(
   newest: Task,
   { leaving, isOutdated }: { leaving: readonly Task[]; isOutdated(task: Task): boolean },
 ): boolean {
+  // If the host is only shutting down, the old task stays desired, so that it can restart when the host is back.
+  const isDrained = ({ nodeId = "" }: Task) =>
+    draft.view.node(nodeId)?.spec.Availability === "drain";
+  if (isUnschedulable(newest) && !leaving.some(isDrained)) return false;
   const isPrepared = leaving.some(
     (old) =>
       isPreparedFor(newest, old) &&
@@ -150,11 +156,6 @@ function shouldStopFor(
       (isReadyFor(draft, newest) || (isUnschedulable(newest) && !isOutdated(old))),
   );
   return isPrepared || isOver(draft, newest.createdAtMs, progressDeadlineMs(service.spec));
-}
-
-/** Reports whether the scheduler or allocator has rejected the task, so that waiting longer is pointless. */
-function isUnschedulable({ status }: Task): boolean {
-  return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;
 }
 
 /**

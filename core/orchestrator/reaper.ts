@@ -33,10 +33,11 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import { diedByItself } from "../placement/may-restart.ts";
+import { countsAsAttempt, diedByItself } from "../placement/may-restart.ts";
 import { compareTasks, shouldRun, slotKeyOf } from "../placement/slot.ts";
 import { isPlaced } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
+import { waitsForHost } from "../placement/host-shutdown.ts";
 
 /**
  * How long a node must be down before its tasks are orphaned. Source: SwarmKit manager/dispatcher,
@@ -102,6 +103,7 @@ function orphanedBy(draft: PlanDraft, task: Task): string | undefined {
   if (node.status.state !== "down") return undefined;
   const service = draft.view.service(task.serviceId);
   if (staysOnDisconnect(service?.spec.Labels)) return undefined;
+  if (shouldRun(task) && waitsForHost(node, task)) return undefined;
   const isHome = service && pinnedNodeOf(draft.view, service, task.slot, draft.nowMs) === node.id;
   if (isHome) return undefined;
   // The time at which the node was marked down is not stored, so use `updatedAtMs`. This is safe because it is never
@@ -154,7 +156,9 @@ function reapHistory(draft: PlanDraft, tasks: Task[], orphans: Map<Task, string>
 function inPruningOrder(service: Service | undefined, tasks: readonly Task[]): Task[] {
   const attemptsMax = service?.spec.TaskTemplate.RestartPolicy?.MaxAttempts ?? 0;
   const specVersion = tasks.at(-1)?.specVersion;
-  const failures = tasks.filter((task) => task.specVersion === specVersion && diedByItself(task));
+  const failures = tasks.filter(
+    (task) => task.specVersion === specVersion && countsAsAttempt(task),
+  );
   const counted = new Set(attemptsMax > 0 ? failures.slice(-attemptsMax) : []);
   return tasks.toSorted(
     (a, b) => Number(counted.has(a)) - Number(counted.has(b)) || a.status.atMs - b.status.atMs,

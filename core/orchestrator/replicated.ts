@@ -37,6 +37,7 @@ import {
 } from "../placement/slot.ts";
 import { pruneSlotRecords, planPinnedNodes } from "../placement/stateful.ts";
 import { planUpdate } from "./update.ts";
+import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
 export const planReplicated: Planner = (input) => {
   const draft = openDraft(input);
@@ -94,6 +95,7 @@ function isQuiet(view: ClusterView, service: Service, { tasks, leaving }: Slot):
   if (desiredState !== "running" || specVersion !== service.specVersion) return false;
   if (isTaskDead(status.state) || nodeId === undefined) return false;
   const node = view.node(nodeId);
+  if (shutdownPhaseOf(node) !== undefined) return false;
   return node !== undefined && node.spec.Availability !== "drain" && node.status.state !== "down";
 }
 

@@ -8,7 +8,7 @@
  * Source: SwarmKit manager/orchestrator/restart. Unlike in SwarmKit, only a task's own exits (failed, rejected,
  * complete) count as attempts, and there is no delay after a node is lost.
  */
-import type { UnixMs } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
@@ -29,6 +29,10 @@ import {
   activeTasksIn,
 } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
+import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
+import { hasLocalData } from "../objects/local-data.ts";
+import { movesBeforeShutdown, waitsForHost } from "../placement/host-shutdown.ts";
+import { nodeFit } from "../placement/node-fit.ts";
 
 /** The reason why a task must be replaced. `moved` means that its stateful slot is now pinned to another node. */
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";
@@ -49,10 +53,13 @@ export function lossOf(
     if (homeId !== undefined && homeId !== node.id) return "moved";
     if (node.status.state === "down") {
       const isToGo = node.spec.Availability === "drain" || hasLeft(node);
-      const mayStay = staysOnDisconnect(view.service(task.serviceId)?.spec.Labels) && !isToGo;
+      const labels = view.service(task.serviceId)?.spec.Labels;
+      const mayStay = (staysOnDisconnect(labels) || waitsForHost(node, task)) && !isToGo;
       const isWaitedFor = homeId === node.id || mayStay;
       if (!isWaitedFor) return "node-lost";
-    } else if (node.spec.Availability === "drain") return "node-drained";
+    } else if (node.spec.Availability === "drain" || movesBeforeShutdown(view, task)) {
+      return "node-drained";
+    }
     // With `shoal.when-silent=stay`, do not replace a task while the Docker Engine on its node is down. The replacement
     // would have to run on another node, and the label forbids that.
     const isHeld = engineOutageOf(node) && node.spec.Availability !== "drain";
@@ -68,7 +75,12 @@ function startAfterMs(draft: PlanDraft, service: Service, slot: Slot, task: Task
   const loss = lossOf(view, task, slot.stateful);
   const silenceMs = loss === "node-lost" ? replacedAfterMs(task.serviceLabels) : 0;
   const heldUntilMs = Math.max(nowMs + silenceMs, task.startAfterMs ?? 0);
-  if (loss !== "dead" || task.status.state === "orphaned" || wasStopped) {
+  if (
+    loss !== "dead" ||
+    task.status.state === "orphaned" ||
+    wasStopped ||
+    task.status.isInterrupted
+  ) {
     return heldUntilMs;
   }
   return heldUntilMs + restartDelayMs(service.spec.TaskTemplate.RestartPolicy);
@@ -85,12 +97,31 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
   const host = node?.spec.Name || node?.description?.Hostname || `node ${nodeId}`;
   const because = (why: string) => ({ nodeId, why: `${host} ${why}` });
   const loss = lossOf(view, task, slot.stateful);
-  if (loss === "node-drained") return because("is drained");
+  if (loss === "node-drained") {
+    return because(node?.spec.Availability === "drain" ? "is drained" : "is shutting down");
+  }
   if (loss === "moved") return because("is no longer the slot's pinned node");
   if (loss === "node-lost") {
     return because(!node ? "was removed" : hasLeft(node) ? "has left the cluster" : "is down");
   }
   return wasEvicted(task) ? { nodeId, why: `${host}: ${status.err}` } : undefined;
+}
+
+/**
+ * Returns the node on which the successor of `task` must run, if any. A task that a reboot or an engine restart has
+ * stopped comes back on the node that holds its data.
+ */
+function nodeWithData(
+  view: ClusterView,
+  service: Service,
+  slot: Slot,
+  task: Task,
+): NodeId | undefined {
+  const node = view.node(task.nodeId ?? "");
+  if (!node || slot.stateful || lossOf(view, task) !== "dead") return undefined;
+  const isShutdown = task.status.isInterrupted === true || shutdownPhaseOf(node) !== undefined;
+  const mayReturn = isShutdown && nodeFit(service, node) !== "barred";
+  return mayReturn && hasLocalData(task.spec) ? node.id : undefined;
 }
 
 /**
@@ -135,12 +166,14 @@ export function planSlotRestart(
   if (!isNeeded || !mayRestart(policy, last, slot.tasks)) return false;
   const replaces = kept.find(({ id }) => id === last.replaces || moves?.relieved.has(id));
   const from = movedFrom(view, slot, last);
+  const nodeId = nodeWithData(view, service, slot, last);
   createTask(draft, {
     service,
     slot,
     ...(replaces ? { replaces } : { beside: kept }),
     startAfterMs: startAfterMs(draft, service, slot, last),
     ...(from ? { movedFrom: from } : {}),
+    ...(nodeId === undefined ? {} : { nodeId }),
   });
   return true;
 }

@@ -44,7 +44,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { progressDeadlineMs, showDuration } from "./progress-deadline.ts";
 import { isStopped } from "./restart.ts";
-import { diedByItself } from "../placement/may-restart.ts";
+import { countsAsAttempt, diedByItself } from "../placement/may-restart.ts";
 import {
   compareTasks,
   createTask,
@@ -424,7 +424,7 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
 function failureOf(item: Progress, startedAtMs: UnixMs, monitorMs: number): Task | undefined {
   return item.attempts.find(
     (task) =>
-      diedByItself(task) &&
+      countsAsAttempt(task) &&
       task.createdAtMs >= startedAtMs &&
       (task.runningAtMs === undefined || task.status.atMs - task.runningAtMs <= monitorMs),
   );

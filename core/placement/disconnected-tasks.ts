@@ -11,6 +11,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
+import { waitsForHost } from "./host-shutdown.ts";
 
 /**
  * Reports whether the task should be running, but is on a node that is down. Its container may then still be running.
@@ -27,6 +28,7 @@ export function isDisconnected(view: TaskView, task: Task): boolean {
     return false;
   }
   if (isTaskDead(status.state) || !taskStateAtLeast(status.state, "assigned")) return false;
+  if (waitsForHost(node, task)) return false;
   const service = view.service(task.serviceId);
   return (
     service !== undefined && !isStateful(service.spec) && !staysOnDisconnect(service.spec.Labels)

@@ -9,6 +9,11 @@ export function diedByItself(task: Task): boolean {
   return state === "failed" || state === "rejected" || state === "complete";
 }
 
+/** Like `diedByItself`, but false if a shutdown of the host or its Docker Engine stopped the task. */
+export function countsAsAttempt(task: Task): boolean {
+  return diedByItself(task) && !task.status.isInterrupted;
+}
+
 /**
  * Reports whether the restart policy allows replacing a dead or lost task. `history` lists all stored tasks of the same
  * slot.
@@ -23,10 +28,10 @@ export function mayRestart(
   // A job's task is never restarted after it has completed, so for jobs the condition `any` behaves like `on-failure`.
   const restartsOnlyOnFailure = condition === "on-failure" || task.jobIteration !== undefined;
   if (restartsOnlyOnFailure && task.status.state === "complete") return false;
-  if (!diedByItself(task)) return true;
+  if (!countsAsAttempt(task)) return true;
   const earlierExits = history.filter(
     (other) =>
-      other.id !== task.id && other.specVersion === task.specVersion && diedByItself(other),
+      other.id !== task.id && other.specVersion === task.specVersion && countsAsAttempt(other),
   );
   return hasAttemptLeft(
     policy,

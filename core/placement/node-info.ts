@@ -68,7 +68,8 @@ export function failuresUpTo(
   nowMs: UnixMs,
 ): NonNullable<Task["recentFailures"]> {
   const { nodeId, status, recentFailures } = task;
-  const hasFailed = status.state === "failed" || status.state === "rejected";
+  const hasFailed =
+    (status.state === "failed" || status.state === "rejected") && !status.isInterrupted;
   if (recentFailures === undefined && !hasFailed) return [];
   const failures = [...(recentFailures ?? [])];
   if (hasFailed && nodeId !== undefined)

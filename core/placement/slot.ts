@@ -167,9 +167,12 @@ export function createTask(
     startAfterMs?: UnixMs;
     replaces?: Task;
     movedFrom?: Task["movedFrom"];
+    /** The only node on which the task may run. */
+    nodeId?: NodeId;
   },
 ): void {
   const { service, slot, beside = [], startAfterMs, replaces, movedFrom } = options;
+  const { nodeId = slot.nodeId } = options;
   const { view, nowMs } = draft;
   const isDelayed = startAfterMs !== undefined && startAfterMs > nowMs;
   const isBlocked = [...slot.tasks, ...slot.leaving].some(
@@ -190,7 +193,7 @@ export function createTask(
       serviceName: service.spec.Name,
       serviceLabels: service.spec.Labels ?? {},
       slot: slot.number,
-      ...(slot.nodeId === undefined ? {} : { nodeId: slot.nodeId }),
+      ...(nodeId === undefined ? {} : { nodeId }),
       spec: service.spec.TaskTemplate,
       specVersion: service.specVersion,
       ...job,

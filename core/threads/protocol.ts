@@ -14,6 +14,7 @@ import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
 import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskStatus } from "../objects/task.ts";
 import type { Change, Outcome } from "../store/action.ts";
+import type { ShutdownProgress } from "../objects/host-shutdown.ts";
 
 export type Member = {
   nodeId: NodeId;
@@ -255,6 +256,8 @@ export type StateInput =
   | { type: "choose-places"; count: number }
   /** Leader only: the node's agent is shutting down deliberately. Response: `{ type: "done" }`. */
   | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
+  /** Leader only: asks what a node whose host is shutting down must wait for. The response has the same type. */
+  | { type: "shutdown-progress"; nodeId: NodeId }
   /**
    * Sent every PULSE_MS while this node is the leader. It shows that the main thread is responsive and can receive
    * heartbeats from nodes.
@@ -290,6 +293,7 @@ export type StateResponse =
   /** `rebuiltBecause` is set if state.db was unusable and has been replaced by an empty file, which Raft refills. */
   | { type: "ready"; appliedIndex: RaftIndex; rebuiltBecause?: string }
   | { type: "session"; heartbeatPeriodMs: number }
+  | { type: "shutdown-progress"; progress: ShutdownProgress }
   | { type: "places"; places: NodeMeshIdentity[] }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array }
   | { type: "done" };

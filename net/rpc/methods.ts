@@ -39,6 +39,7 @@ import {
   taskStatus,
   text,
 } from "./schemas.ts";
+import type { ShutdownProgress } from "../../core/objects/host-shutdown.ts";
 
 export type * from "./payloads.ts";
 
@@ -216,6 +217,8 @@ const PROTOCOL_METHODS = {
     }),
     result: returns(),
   },
+  /** Polled by a node whose host is shutting down. Leaders of versions 0.1.0 and 0.2.0 do not have this method. */
+  "shutdown-progress": { role: "worker", params: nothing, result: returns<ShutdownProgress>() },
   /**
    * Allocates an address on an attachable network for a standalone container on the calling node. The address is held
    * until `detach` releases it. If the result has no address and gateway, the Docker Engine chooses them. Older

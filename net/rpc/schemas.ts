@@ -13,6 +13,7 @@ import {
   type PresentedCertificate,
 } from "../../core/objects/node.ts";
 import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
+import { SHUTDOWN_PHASES } from "../../core/objects/host-shutdown.ts";
 
 /** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
 export const FORM_BYTES_MAX = 4_096;
@@ -106,6 +107,7 @@ const description = z
     knows: z.array(shortText).max(KINDS_MAX).exactOptional(),
     firewall: text.exactOptional(),
     engineOutage: z.object({ reason: shortText, detail: text }).exactOptional(),
+    shutdown: z.enum(SHUTDOWN_PHASES).exactOptional(),
     cut: shortText.exactOptional(),
     behind: shortText.exactOptional(),
     isLetThrough: z.boolean().exactOptional(),
@@ -130,6 +132,7 @@ export const taskStatus = z.object({
     .exactOptional(),
   hasExited: z.boolean().exactOptional(),
   isOomKilled: z.boolean().exactOptional(),
+  isInterrupted: z.boolean().exactOptional(),
   ports: z
     .array(
       z.object({

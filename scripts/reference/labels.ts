@@ -111,6 +111,12 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets how long the node's agent can be stopped before its tasks are rescheduled",
     topic: "troubleshooting",
   },
+  "shoal.shutdown-wait": {
+    scope: "node",
+    values: "A duration up to `20m`. Default: `60s`",
+    description: "Sets how long a reboot or poweroff waits for replacement tasks on other nodes",
+    topic: "reboots",
+  },
   "shoal.site": {
     scope: "node",
     values: "A site name",

@@ -29,6 +29,8 @@ import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../core/scheduler/home.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
+import { shutdownPhaseOf } from "../../../core/objects/host-shutdown.ts";
+import { waitsForHost } from "../../../core/placement/host-shutdown.ts";
 
 /** Returns the task's node if it is unreachable or down. Returns undefined for unassigned and finished tasks. */
 export function unreachableNodeOf(view: ClusterView, task: Task): NodeObject | undefined {
@@ -39,8 +41,9 @@ export function unreachableNodeOf(view: ClusterView, task: Task): NodeObject | u
 }
 
 /** Describes the state of a node that is out of contact. */
-export function describeUnreachable({ status }: NodeObject): string {
-  return status.state === "down" ? "down" : "unreachable";
+export function describeUnreachable(node: NodeObject): string {
+  if (node.status.state === "down") return "down";
+  return shutdownPhaseOf(node) === undefined ? "unreachable" : "shutting down";
 }
 
 /**
@@ -62,12 +65,15 @@ export function unreachableNodeNotes(
         ? ["1 task is", "it is"]
         : [`${nodeTasks.length} tasks are`, "they are"];
     const isPinnedHere = pinnedNodeOf(view, service, first.slot, nowMs) === node.id;
+    const host = nameOf(node);
     const rule =
-      node.status.state === "down"
-        ? describeReschedulingRule(service, node, isPinnedHere && first)
-        : describeDownTimeout(node);
+      !isPinnedHere && waitsForHost(node, first)
+        ? `tasks with local data wait for a host that was shut down. Start ${host}, or move them without their data: docker node update --availability drain ${host}`
+        : node.status.state === "down" || shutdownPhaseOf(node) !== undefined
+          ? describeReschedulingRule(service, node, isPinnedHere && first)
+          : describeDownTimeout(node);
     const outlook = rule ?? `${are} put back in service if the node returns`;
-    return [`${subject} on ${nameOf(node)}, which is ${describeUnreachable(node)}: ${outlook}`];
+    return [`${subject} on ${host}, which is ${describeUnreachable(node)}: ${outlook}`];
   });
 }
 

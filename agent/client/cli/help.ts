@@ -20,6 +20,7 @@ import metrics from "../../manual/metrics.md" with { type: "text" };
 import migration from "../../manual/migration.md" with { type: "text" };
 import network from "../../manual/network.md" with { type: "text" };
 import ports from "../../manual/ports.md" with { type: "text" };
+import reboots from "../../manual/reboots.md" with { type: "text" };
 import security from "../../manual/security.md" with { type: "text" };
 import services from "../../manual/services.md" with { type: "text" };
 import stacks from "../../manual/stacks.md" with { type: "text" };
@@ -33,6 +34,7 @@ export const PAGES: Record<Topic, string> = {
   install,
   migration,
   upgrade,
+  reboots,
   services,
   stacks,
   stateful,

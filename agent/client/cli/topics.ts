@@ -3,6 +3,7 @@ export const TOPICS = [
   "install",
   "migration",
   "upgrade",
+  "reboots",
   "services",
   "stacks",
   "stateful",

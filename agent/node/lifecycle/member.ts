@@ -85,7 +85,10 @@ export function startMemberSession(life: Lifecycle, member: Member): Session {
   const session = startSession({
     managers: () => knownManagers(member),
     connect: (addr) => ports.connect(member, addr),
-    description: () => ports.describe(member),
+    description: async () => ({
+      ...(await ports.describe(member)),
+      ...(member.shutdown ? { shutdown: member.shutdown } : {}),
+    }),
     get dataPathAddr() {
       return member.identity.dataPathAddr;
     },
@@ -135,7 +138,7 @@ export function useClock({ state }: LifecycleState, clock: ClockError | undefine
  * Returns the managers to connect to. If this node is a manager, it is listed with its current address, because the
  * stored list may still have an old one.
  */
-function knownManagers(member: Member): ManagerAddress[] {
+export function knownManagers(member: Member): ManagerAddress[] {
   const { identity } = member;
   if (!managerOf(member)) return identity.managers;
   return [...otherManagers(identity), { nodeId: identity.nodeId, addr: identity.advertiseAddr }];

@@ -50,7 +50,7 @@ async function resumeManager(life: Lifecycle, member: Member): Promise<void> {
 }
 
 /** Shuts the node down and notifies the leader. Containers and kernel state are left running. */
-export async function stopNode(life: Lifecycle, reason: Promise<ShutdownReason>): Promise<void> {
+export async function stopNode(life: Lifecycle, reason: ShutdownReason): Promise<void> {
   const { now, log } = life;
   now.isStopping = true;
   const manager = managerOf(now.state)?.manager;
@@ -72,7 +72,7 @@ export async function stopNode(life: Lifecycle, reason: Promise<ShutdownReason>)
     await sendShutdownNotice({
       pool,
       managers: otherManagers(identity),
-      farewell: await reason,
+      farewell: reason,
       log,
     });
     await stopManaging(state);

@@ -23,6 +23,7 @@ import type { Streams } from "../../streams/streams.ts";
 import type { CertificateRenewer } from "../certificates/certificate.ts";
 import type { LocalComponents } from "../local/components.ts";
 import type { Session } from "../session/session.ts";
+import type { ShutdownPhase } from "../../../core/objects/host-shutdown.ts";
 
 /** The content of node.json. */
 export type Identity = Omit<NodeIdentity, "formatVersion">;
@@ -54,6 +55,8 @@ export type Member = {
   readonly raft: RaftMember;
   /** The node's session with the leader. Undefined until startup has finished. */
   session: Session | undefined;
+  /** Set once the host has begun to shut down. */
+  shutdown?: ShutdownPhase;
   /**
    * The role that the managers last assigned to this node. It may change again while an earlier promotion or demotion
    * is still in progress.

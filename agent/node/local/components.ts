@@ -46,6 +46,8 @@ const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const USE_TIMEOUT_MS = 5_000;
 const KEPT_TIMEOUT_MS = 10_000;
+/** The reconciler ends the wait itself, after the longest grace period. systemd forces a shutdown after this long. */
+const STOP_TASKS_TIMEOUT_MS = 30 * 60_000;
 const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
 
@@ -82,6 +84,8 @@ export type LocalComponents = {
    * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.
    */
   askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
+  /** Stops all task containers for a host shutdown, and returns the names of those that did not stop. */
+  stopTasks(): Promise<string[]>;
   /**
    * Stops the threads. With `wipe`, also removes containers, networks and kernel state, as a leaving node does.
    * @throws {ClusterError} if something could not be removed, after removing the rest and stopping the threads.
@@ -287,8 +291,19 @@ function exitWithWorkers(
 function workerQueries({
   reconciler,
   mesh,
-}: LocalWorkers): Pick<LocalComponents, "describe" | "keepsNetworkOf" | "use" | "askMesh"> {
+}: LocalWorkers): Pick<
+  LocalComponents,
+  "describe" | "keepsNetworkOf" | "use" | "askMesh" | "stopTasks"
+> {
   return {
+    stopTasks: async () => {
+      const response = await reconciler.request(
+        { type: "stop-tasks" },
+        { timeoutMs: STOP_TASKS_TIMEOUT_MS },
+      );
+      assert(response.type === "tasks-stopped", "unexpected response to stop-tasks");
+      return response.left;
+    },
     describe: async () => {
       const answer = await reconciler.request(
         { type: "describe" },

@@ -12,8 +12,9 @@ import type { Logger } from "../../host/logger.ts";
 
 /** Timeout of the notice, long enough for an election if the stopping node was the leader. */
 const NOTICE_TIMEOUT_MS = 2_000;
-/** The timeout for `systemctl`, long enough for a busy host. */
-const SYSTEMD_TIMEOUT_MS = 1_000;
+/** The timeout of one `systemctl` call. A host that is stopping all its units can be very slow. */
+const SYSTEMD_TIMEOUT_MS = 5_000;
+const SYSTEMD_ATTEMPTS = 3;
 
 /**
  * Tells the managers that this agent is stopping. Call it after the session has closed. `managers` must not include
@@ -44,14 +45,27 @@ export async function sendShutdownNotice(options: {
  * Determines why the agent is stopping. It asks systemd whether the host is shutting down, because the containers then
  * stop too. Without systemd, it assumes an agent restart.
  */
-export async function reasonToStop(): Promise<ShutdownReason> {
+export async function reasonToStop(
+  log: Pick<Logger, "warn">,
+  timeoutMs = SYSTEMD_TIMEOUT_MS,
+): Promise<ShutdownReason> {
   const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });
   if (program === null) return "restarts";
-  const child = Bun.spawn([program, "is-system-running"], {
-    stdout: "pipe",
-    stderr: "ignore",
-    timeout: SYSTEMD_TIMEOUT_MS,
-  });
-  const state = await new Response(child.stdout).text();
-  return state.trim() === "stopping" ? "shuts-down" : "restarts";
+  for (let attempt = 1; attempt <= SYSTEMD_ATTEMPTS; attempt += 1) {
+    const child = Bun.spawn([program, "is-system-running"], {
+      stdout: "pipe",
+      stderr: "ignore",
+      timeout: timeoutMs,
+    });
+    const state = (await child.stdout.text()).trim();
+    if (state === "stopping") return "shuts-down";
+    if (state !== "" && state !== "unknown") return "restarts";
+    const next =
+      attempt < SYSTEMD_ATTEMPTS ? "will retry" : "assuming that only the agent restarts";
+    log.warn(
+      { attempt, timeoutMs },
+      `Failed to ask systemd whether the host is shutting down: ${next}`,
+    );
+  }
+  return "restarts";
 }

@@ -31,6 +31,7 @@ import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { goTime, omitEmpty } from "../request/go-values.ts";
+import { isStoppedForShutdown } from "../../../core/placement/host-shutdown.ts";
 
 export type Json = Record<string, unknown>;
 export type TlsInfo = NonNullable<NodeDescription["TLSInfo"]>;
@@ -72,6 +73,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     isLetThrough: _isLetThrough,
     firewall: _firewall,
     engineOutage: _engineOutage,
+    shutdown: _shutdown,
     cut,
     ...description
   } = node.description ?? {
@@ -414,7 +416,8 @@ function shownState({ desiredState, status: { state } }: Task): Task["status"]["
  * (core/placement/disconnected-tasks.ts).
  */
 export function shownDesiredState(view: ClusterView, task: Task): Task["desiredState"] {
-  return isDisconnected(view, task) ? "shutdown" : task.desiredState;
+  const isOut = isDisconnected(view, task) || isStoppedForShutdown(view, task);
+  return isOut ? "shutdown" : task.desiredState;
 }
 
 /** Renders a network in SwarmKit's format, as embedded in a task's network attachments. */

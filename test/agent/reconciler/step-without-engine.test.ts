@@ -59,6 +59,7 @@ describe("stepWithoutEngine()", () => {
     const stopped = { exitedForMs: 1_000, stopsContainers: true };
     expect(decide(restarting("on-failure"), "running", stopped)).toBe("failed");
     expect(decide(job, "running", stopped)).toBe("withdrawn");
+    expect(decide(job, "running", { ...stopped, wasSignalled: true })).toBe("failed");
   });
 
   test("fails a container that started just before the engine stopped, but not one started after it", () => {

@@ -360,6 +360,26 @@ describe("a disconnected node", () => {
     expect(w.rows.node("n1")?.status.message).toBe("its host was shut down");
   });
 
+  test("follows the phases of its shutdown, and is ready after the boot once it has reported its tasks", () => {
+    const w = labelled({});
+    applyOrThrow(
+      w.rows,
+      create("service", serviceDraft("s1")),
+      create("task", taskDraft("t1", "s1", { nodeId: "n1", status: taskStatus("running") })),
+    );
+    const states = (["moving", "stopping"] as const).map((shutdown) => {
+      const description = { ...DESCRIPTION, shutdown };
+      openSession(w.sessions, { ...session("n1", shutdown), description }, 1_000);
+      return stateAt(w, 1_000);
+    });
+    expect(states).toEqual(["unknown", "disconnected"]);
+    openSession(w.sessions, session("n1", "booted"), 2_000);
+    expect(stateAt(w, 2_000)).toBe("disconnected");
+    recordTasksReported(w.sessions, "booted");
+    expect(stateAt(w, 2_001)).toBe("ready");
+    expect(w.rows.node("n1")?.description?.shutdown).toBeUndefined();
+  });
+
   test("is ready again once it has reported its disconnected tasks, or after a timeout", () => {
     for (const hasTold of [true, false]) {
       const w = labelled({});

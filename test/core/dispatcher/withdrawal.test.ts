@@ -24,12 +24,14 @@ import {
   applyOrThrow,
   clusterDraft,
   create,
+  DESCRIPTION,
   networkDraft,
   nodeDraft,
   serviceDraft,
   taskDraft,
   taskStatus,
 } from "../store/objects.ts";
+import { shutdownProgress } from "../../../core/dispatcher/shutdown-progress.ts";
 
 /** Task t1 runs on n1. Nodes n1 and n2 balance to it and have received their complete sets (generation 1). */
 function serving(labels: Record<string, string> = {}, mode: "vip" | "dnsrr" = "vip") {
@@ -265,4 +267,22 @@ test("drainMsOf() accepts only a number with a unit", () => {
     Array.from({ length: 7 }, () => undefined),
   );
   expect(drainMsOf({})).toBeUndefined();
+});
+
+test("a host that is shutting down waits for all acknowledgements and the drain time of the tasks that stay", () => {
+  const { rows, dispatch, round } = serving({ "shoal.drain": "2s" });
+  const awaited = () => shutdownProgress(rows, dispatch.withdrawals, "n1").services;
+  const description = { ...DESCRIPTION, shutdown: "stopping" } as const;
+  const announce: StoreAction = { type: "update", table: "node", id: "n1", set: { description } };
+  const { told } = round(1_000, announce, setNode("disconnected"));
+  expect(told.at(-1)).toMatch(/^b 2\?: .*out/);
+  acknowledge(dispatch, { sessionId: "a", generation: 2 });
+  round(4_000);
+  acknowledge(dispatch, { sessionId: "b", generation: 2 });
+  round(4_000);
+  round(5_999);
+  expect(awaited()).toEqual([rows.service("s1")?.spec.Name ?? ""]);
+  // The task stays desired, so that the node can restart it without a manager.
+  expect(round(6_000).told).toEqual([]);
+  expect(awaited()).toEqual([]);
 });

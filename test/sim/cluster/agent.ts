@@ -98,7 +98,7 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
     stateDiffers: () => {
       if (now.state.type === "member") rebuildState(life, now.state, 0);
     },
-    stop: () => stopNode(life, Promise.resolve("restarts")),
+    stop: () => stopNode(life, "restarts"),
   };
 }
 
@@ -379,6 +379,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     managersLost: () => toReconciler(() => reconciler.managersLost()),
     followClock: () => undefined,
     moved: () => undefined,
+    stopTasks: () => Promise.reject(new Error("The simulator has no graceful host shutdown")),
     askMesh: async (type) => {
       throw new ClusterError("not-implemented", `The simulator has no mesh to handle ${type}`);
     },

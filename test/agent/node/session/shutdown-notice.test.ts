@@ -92,13 +92,23 @@ describe("reasonToStop()", () => {
       );
       chmodSync(join(dir, "systemctl"), 0o755);
       process.env["PATH"] = `${dir}:${PATH}`;
-      expect(await reasonToStop()).toBe(reason);
+      expect(await reasonToStop(log)).toBe(reason);
     });
   }
+
+  test("asks again after a timeout, and logs it", async () => {
+    dir = mkdtempSync(join(tmpdir(), "shoal-systemctl-"));
+    const script = `#!/bin/sh\n[ -e "$0.asked" ] && echo stopping && exit 1\ntouch "$0.asked"\nexec sleep 600\n`;
+    writeFileSync(join(dir, "systemctl"), script, { mode: 0o755 });
+    process.env["PATH"] = `${dir}:${PATH}`;
+    const warn = mock();
+    expect(await reasonToStop({ warn }, 1_500)).toBe("shuts-down");
+    expect(warn.mock.calls[0]?.[1]).toContain("Failed to ask systemd");
+  });
 
   test("is a restart where there is no systemd", async () => {
     process.env["PATH"] = "/nowhere";
     dir = undefined;
-    expect(await reasonToStop()).toBe("restarts");
+    expect(await reasonToStop(log)).toBe("restarts");
   });
 });

@@ -1,0 +1,58 @@
+/** Tells a node whose host is shutting down which services it still has to wait for. */
+import type { NodeId } from "../ids.ts";
+import {
+  SHUTDOWN_SERVICES_MAX,
+  type ShutdownProgress,
+  shutdownPhaseOf,
+} from "../objects/host-shutdown.ts";
+import { shutdownWaitMs } from "../objects/node-absence.ts";
+import { isTaskDead, isUnschedulable, type Task } from "../objects/task.ts";
+import { movesBeforeShutdown } from "../placement/host-shutdown.ts";
+import { shouldRun, slotsOf } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
+import { isHeld, type Withdrawals } from "./withdrawal.ts";
+
+/** `withdrawals` must reflect every change in `view`. */
+export function shutdownProgress(
+  view: ClusterView,
+  withdrawals: Withdrawals,
+  nodeId: NodeId,
+): ShutdownProgress {
+  const node = view.node(nodeId);
+  const phase = shutdownPhaseOf(node);
+  const waitMs = node ? shutdownWaitMs(node) : 0;
+  if (phase === undefined) return { services: [], waitMs };
+  const byService = Map.groupBy(view.tasksByNode(nodeId), (task) => task.serviceId);
+  const services = [...byService].flatMap(([serviceId, tasks]) => {
+    const isPending =
+      phase === "moving"
+        ? isMoving(view, view.tasksByService(serviceId), nodeId)
+        : tasks.some((task) => isHeld(withdrawals, task.id));
+    return isPending ? (view.service(serviceId)?.spec.Name ?? []) : [];
+  });
+  return { phase, services: services.sort().slice(0, SHUTDOWN_SERVICES_MAX), waitMs };
+}
+
+/**
+ * Reports whether a service still has a task to move off the node, or a replacement that is not running yet. A service
+ * whose replacement fits on no node is not awaited.
+ */
+function isMoving(view: ClusterView, tasks: readonly Task[], nodeId: NodeId): boolean {
+  const isHere = (task: Task) => task.nodeId === nodeId;
+  const slots = slotsOf(tasks).filter((slot) => slot.tasks.some(isHere));
+  // Failed replacements are followed by others, which do not name the node in `movedFrom`.
+  const starting = slots.flatMap((slot) => {
+    const first = slot.tasks.findIndex((task) => task.movedFrom?.nodeId === nodeId);
+    const successors = first < 0 ? [] : slot.tasks.slice(first);
+    return successors.filter(
+      (task) =>
+        shouldRun(task) &&
+        !isHere(task) &&
+        task.status.state !== "running" &&
+        !isTaskDead(task.status.state),
+    );
+  });
+  if (starting.some((task) => !isUnschedulable(task))) return true;
+  if (starting.length > 0) return false;
+  return tasks.some((task) => isHere(task) && shouldRun(task) && movesBeforeShutdown(view, task));
+}

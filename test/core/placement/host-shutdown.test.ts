@@ -1,0 +1,193 @@
+import { describe, expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { assert } from "../../../core/assert.ts";
+import { shutdownProgress } from "../../../core/dispatcher/shutdown-progress.ts";
+import { PLANNERS } from "../../../core/leader/planners.ts";
+import type { ShutdownPhase } from "../../../core/objects/host-shutdown.ts";
+import { absenceProblem } from "../../../core/objects/node-absence.ts";
+import type { NodeState } from "../../../core/objects/node.ts";
+import { ORPHAN_AFTER_MS } from "../../../core/orchestrator/reaper.ts";
+import { shouldRun } from "../../../core/placement/slot.ts";
+import {
+  type AgentModel,
+  aNode,
+  anAgent,
+  aService,
+  aState,
+  runningTasks,
+  runToQuiet,
+  type ServiceOptions,
+  set,
+  setAvailability,
+  stoppingIn,
+} from "../../fixtures/cluster.ts";
+
+/** Starts the service `web` on n1, then adds the nodes `others`. */
+function world(options: ServiceOptions & { hasVolume?: boolean }, others = ["n2"]) {
+  const service = aService("web", { replicas: 1, ...options });
+  const { ContainerSpec: container } = service.spec.TaskTemplate;
+  if (options.hasVolume) container.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+  const cluster = aState({ nodes: [aNode({ id: "n1" })], services: [service] });
+  const { view } = cluster;
+  let nowMs = runToQuiet(cluster, { planners: PLANNERS });
+  for (const id of others) {
+    cluster.apply([{ type: "create", table: "node", object: aNode({ id }) }], nowMs);
+  }
+  const run = (extra: { agent?: AgentModel; forMs?: number; onRound?: () => void } = {}) => {
+    const { forMs = 1_000, ...rest } = extra;
+    nowMs = runToQuiet(cluster, { planners: PLANNERS, nowMs, untilMs: nowMs + forMs, ...rest });
+  };
+  const setN1 = (state: NodeState, shutdown?: ShutdownPhase) => {
+    const node = view.node("n1");
+    assert(node?.description !== undefined, "n1 must have a description");
+    const { shutdown: _, ...rest } = node.description;
+    const description = { ...rest, ...(shutdown ? { shutdown } : {}) };
+    set(cluster, "node", "n1", { description, status: { ...node.status, state } }, nowMs);
+  };
+  const shutDown = () => {
+    for (const [state, phase] of [
+      ["unknown", "moving"],
+      ["disconnected", "stopping"],
+      ["down", "stopping"],
+    ] as const) {
+      setN1(state, phase);
+      run();
+    }
+  };
+  /** Fails the running tasks of n1, as its agent does after a boot or an engine restart. */
+  const interrupt = () => {
+    for (const { id, status } of view.tasksByNode("n1")) {
+      if (status.state !== "running") continue;
+      const failed = { state: "failed", message: "", atMs: nowMs, isInterrupted: true } as const;
+      set(cluster, "task", id, { status: failed }, nowMs);
+    }
+    run();
+  };
+  return {
+    view,
+    run,
+    setN1,
+    shutDown,
+    interrupt,
+    boot: () => {
+      interrupt();
+      setN1("ready");
+      run();
+    },
+    drain: () => setAvailability(cluster, "n1", "drain", nowMs),
+    awaited: () => shutdownProgress(view, new Map(), "n1").services,
+    desiredNodes: () =>
+      view.tasksByService("web").flatMap((task) => (shouldRun(task) ? [task.nodeId] : [])),
+    runningNodes: () => runningTasks(view, "web").map(({ nodeId }) => nodeId),
+  };
+}
+
+describe("before a host shuts down", () => {
+  test("its tasks move by their update config, and it waits until all replacements run", () => {
+    const order = fc.constantFrom("start-first" as const, "stop-first" as const);
+    const sizes = [fc.integer({ min: 1, max: 3 }), fc.integer({ min: 1, max: 6 })] as const;
+    fc.assert(
+      fc.property(order, ...sizes, (Order, Parallelism, replicas) => {
+        const w = world({ replicas, update: { Order, Parallelism } });
+        w.setN1("unknown", "moving");
+        const onRound = () => {
+          const least = replicas - (Order === "start-first" ? 0 : Parallelism);
+          expect(w.runningNodes().length).toBeGreaterThanOrEqual(least);
+          const movedCount = w.runningNodes().filter((id) => id === "n2").length;
+          if (movedCount < replicas) expect(w.awaited()).toEqual(["web"]);
+        };
+        w.run({ agent: stoppingIn(20), onRound });
+        expect(w.runningNodes()).toEqual(Array.from({ length: replicas }, () => "n2"));
+        expect(w.awaited()).toEqual([]);
+      }),
+      { numRuns: 40 },
+    );
+  });
+
+  test.each([
+    ["a local volume", { hasVolume: true }],
+    ["shoal.when-silent=stay", { labels: { "shoal.when-silent": "stay" } }],
+    ["shoal.stateful=true", { labels: { "shoal.stateful": "true" } }],
+    ["restart condition none", { restart: { Condition: "none" } }],
+    ["job mode", { job: { total: 1, max: 1 } }],
+  ] as const)("a task with %s is neither moved nor awaited", (_name, options) => {
+    const w = world(options);
+    w.setN1("unknown", "moving");
+    expect(w.awaited()).toEqual([]);
+    w.run();
+    expect(w.desiredNodes()).toEqual(["n1"]);
+  });
+
+  test("tasks that fit nowhere else stay desired, are not awaited, and return after the boot", () => {
+    const w = world({ replicas: 3 }, []);
+    w.setN1("unknown", "moving");
+    w.run();
+    expect(w.awaited()).toEqual([]);
+    w.shutDown();
+    expect(w.desiredNodes().filter((id) => id === "n1")).toHaveLength(3);
+    w.boot();
+    expect(w.desiredNodes()).toEqual(["n1", "n1", "n1"]);
+    expect(w.runningNodes()).toHaveLength(3);
+  });
+
+  test("a replacement that does not start stays awaited", () => {
+    const w = world({ update: { Order: "start-first" } });
+    w.setN1("unknown", "moving");
+    const agent: AgentModel = (task, nowMs) =>
+      task.nodeId === "n2" ? undefined : anAgent()(task, nowMs);
+    w.run({ agent });
+    expect(w.awaited()).toEqual(["web"]);
+    expect(w.runningNodes()).toEqual(["n1"]);
+  });
+});
+
+describe("a task with local data", () => {
+  test("waits for its host however long it is off, and restarts there", () => {
+    const w = world({ hasVolume: true, replicas: 2 });
+    w.shutDown();
+    w.run({ forMs: 2 * ORPHAN_AFTER_MS });
+    expect(w.desiredNodes()).toEqual(["n1", "n1"]);
+    w.boot();
+    expect(w.runningNodes()).toEqual(["n1", "n1"]);
+    expect(w.view.tasksByNode("n2")).toEqual([]);
+  });
+
+  test("restarts on its node after an engine restart", () => {
+    const w = world({ hasVolume: true, replicas: 2 });
+    w.setN1("unknown");
+    w.interrupt();
+    w.setN1("ready");
+    w.run();
+    expect(w.runningNodes()).toEqual(["n1", "n1"]);
+  });
+
+  test("moves when the node that is off is drained", () => {
+    const w = world({ hasVolume: true });
+    w.shutDown();
+    w.drain();
+    w.run();
+    expect(w.desiredNodes()).toEqual(["n2"]);
+  });
+
+  test("is replaced when its node fails without a shutdown", () => {
+    const w = world({ hasVolume: true });
+    w.setN1("down");
+    w.run();
+    expect(w.desiredNodes()).toContain("n2");
+  });
+});
+
+test("interruptions use up no restart attempts and cause no restart delay", () => {
+  const restart = { Condition: "on-failure", MaxAttempts: 1, Delay: 3_600e9 } as const;
+  const w = world({ restart }, []);
+  for (let count = 0; count < 8; count += 1) {
+    w.interrupt();
+    expect(w.runningNodes()).toEqual(["n1"]);
+  }
+});
+
+test("shoal.shutdown-wait accepts durations up to 20 minutes", () => {
+  const problem = (value: string) => absenceProblem({ "shoal.shutdown-wait": value });
+  for (const value of ["0s", "90s", "20m"]) expect(problem(value)).toBeUndefined();
+  for (const value of ["", "soon", "21m", "-1s"]) expect(problem(value)).toContain("at most 20m");
+});
