@@ -55,6 +55,9 @@ function documentedCommands(command: Command): Command[] {
   return command.commands.filter((child) => visible.includes(child)).flatMap(documentedCommands);
 }
 
+/** These commands accept the endpoint flags only to refuse a remote cluster. */
+const LOCAL_COMMANDS = new Set(["restore"]);
+
 function commandSection(command: Command): string {
   const hasEndpoint = hasEndpointFlags(command);
   const options = visibleOptions(command).filter((it) => !(hasEndpoint && isEndpointFlag(it)));
@@ -65,7 +68,7 @@ function commandSection(command: Command): string {
   const description = `${capitalize(command.description()).replace(/\.$/, "")}.`;
   const parts = [
     `## ${commandPath(command)}`,
-    hasEndpoint
+    hasEndpoint && !LOCAL_COMMANDS.has(command.name())
       ? `${description} Use \`--context\`, \`--host\` or \`--socket\` to select the cluster.`
       : description,
     `\`\`\`text\n${commandPath(command)} ${command.usage()}\n\`\`\``,
