@@ -98,7 +98,7 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
 
   const maintainMembership = async (parts: Parts, isCurrent: () => boolean) => {
     const { manager } = parts;
-    while (isCurrent()) {
+    for (let isFirst = true; isCurrent(); isFirst = false) {
       let waitMs = RAFT_CHECK_MS;
       try {
         await keys?.learn(parts, isCurrent);
@@ -111,7 +111,9 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
         // The failure is expected if the node has left or been demoted meanwhile.
         if (!isCurrent()) return;
         if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
-        log.warn({ err: error.message }, "Failed to join Raft as a manager; will retry");
+        // The first attempt after a start usually fails, because no leader is known yet.
+        const level = isFirst ? "info" : "warn";
+        log[level]({ err: error.message }, "Failed to join Raft as a manager; will retry");
         waitMs = RETRY_MS;
       }
       await pause(waitMs);
