@@ -50,11 +50,15 @@ export function createWebService(
  * Creates a service that logs its starts and stops to the volume `name`. It needs SIGUSR1 and two seconds to stop, and
  * ignores SIGTERM.
  */
-export function createDatabase(manager: SystemdHost, name: string): Promise<string> {
+export function createDatabase(
+  manager: SystemdHost,
+  name: string,
+  ...extra: string[]
+): Promise<string> {
   const script = `echo started >> /data/log
     trap 'sleep 2; echo stopped >> /data/log; exit 0' USR1
     sleep 9999 & wait`;
-  const flags = ["--stop-signal", "USR1", "--mount", `source=${name},target=/data`];
+  const flags = ["--stop-signal", "USR1", "--mount", `source=${name},target=/data`, ...extra];
   return createService(manager, name, ...flags, "lab:latest", "sh", "-c", script);
 }
 
