@@ -10,15 +10,12 @@
  * The last line is `N seeds, N violations, Ns`. Exits with 1 if there are violations.
  */
 import { parseArgs } from "node:util";
-import type {
-  ClusterSimulationResult,
-  ClusterSimulationStats,
+import { PROFILE_NAMES } from "../test/sim/cluster/faults.ts";
+import {
+  type ClusterSimulationResult,
+  type ClusterSimulationStats,
+  simulateCluster,
 } from "../test/sim/cluster/simulate.ts";
-
-// The X.509 library that agent/ imports needs this polyfill to be loaded first.
-await import("reflect-metadata");
-const { simulateCluster } = await import("../test/sim/cluster/simulate.ts");
-const { PROFILE_NAMES } = await import("../test/sim/cluster/faults.ts");
 
 /** The maximum number of failing seeds that each process reports. */
 const SHOWN_MAX = 20;

@@ -1,19 +1,11 @@
 /**
- * A minimal DER (ITU-T X.690) codec, used to read certificate names and to read and write certificate signing requests.
- * Certificates themselves are always written by @peculiar/x509 (issue.ts), because an encoding mistake there would be a
- * security risk.
+ * Finds the boundaries of DER (ITU-T X.690) elements. It is used only to copy the subject of the cluster's root for
+ * the API's TLSInfo, which every node reports. node:crypto does not expose those bytes, and the ASN.1 libraries
+ * (x509.ts) would cost memory on every worker.
  */
 import { ClusterError } from "../../core/errors.ts";
 
-export const DER_TAGS = {
-  integer: 0x02,
-  bitString: 0x03,
-  objectIdentifier: 0x06,
-  utf8String: 0x0c,
-  sequence: 0x30,
-  set: 0x31,
-  context0: 0xa0,
-} as const;
+export const DER_TAGS = { context0: 0xa0 } as const;
 
 /** A tag-length-value element. `start` and `end` delimit the value, and `fullStart` is the offset of the tag. */
 export type DerElement = { tag: number; fullStart: number; start: number; end: number };
@@ -29,7 +21,7 @@ export function readDerElement(bytes: Uint8Array, offset: number): DerElement {
   const fail = () =>
     new ClusterError(
       "invalid-argument",
-      `Cannot parse a certificate or certificate request: invalid DER encoding at byte ${offset} of ${bytes.length}`,
+      `Cannot parse a certificate: invalid DER encoding at byte ${offset} of ${bytes.length}`,
     );
   const tag = bytes[offset];
   const first = bytes[offset + 1];
@@ -62,19 +54,4 @@ export function readDerChildren(bytes: Uint8Array, parent: DerElement): DerEleme
     offset = child.end;
   }
   return children;
-}
-
-/**
- * Encodes an element whose content is the concatenation of `parts`.
- * @throws {RangeError} above 65,535 bytes.
- */
-export function encodeDer(tag: number, ...parts: Uint8Array[]): Uint8Array {
-  const length = parts.reduce((sum, part) => sum + part.length, 0);
-  const head = [tag];
-  if (length < 0x80) head.push(length);
-  else if (length < 0x100) head.push(0x81, length);
-  else head.push(0x82, length >> 8, length & 0xff);
-  if (length > 0xffff)
-    throw new RangeError(`Cannot encode a DER element of ${length} bytes: the limit is 65,535`);
-  return Buffer.concat([Uint8Array.from(head), ...parts]);
 }

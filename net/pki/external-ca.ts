@@ -8,7 +8,7 @@
  *
  * Source: CFSSL doc/api/endpoint_sign.txt; SwarmKit ca/external.go (request), ca/certificates.go (checks).
  */
-import { createPublicKey, X509Certificate } from "node:crypto";
+import { type KeyObject, X509Certificate } from "node:crypto";
 import { checkServerIdentity, type PeerCertificate } from "node:tls";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
@@ -58,7 +58,7 @@ export type ExternalCaOptions = {
  */
 export async function signExternally(options: ExternalCaOptions): Promise<string> {
   const { urls, request, attemptTimeoutMs = ATTEMPT_TIMEOUT_MS } = options;
-  const key = await readCsrKey(request.csrPem);
+  const { key } = await readCsrKey(request.csrPem);
   const endsAtMs = performance.now() + (options.callTimeoutMs ?? CALL_TIMEOUT_MS);
   const reasons: string[] = [];
   for (const url of urls) {
@@ -147,7 +147,7 @@ async function readBounded(response: Response): Promise<string> {
  * Verifies that the certificate matches the request, and returns it in canonical PEM. Throws an error that describes
  * any mismatch.
  */
-function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptions): string {
+function verifyIssued(pem: string, key: KeyObject, options: ExternalCaOptions): string {
   const { request, rootPem, nowMs } = options;
   const [der] = decodeCertificates(pem);
   const certificate = new X509Certificate(der ?? "");
@@ -155,7 +155,6 @@ function verifyIssued(pem: string, csrSpki: Uint8Array, options: ExternalCaOptio
   if (!isIssuedBy(certificate, rootsOf(rootPem), nowMs)) {
     throw refuse("the certificate is not signed by the root CA, has expired or is not yet valid");
   }
-  const key = createPublicKey({ key: Buffer.from(csrSpki), type: "spki", format: "der" });
   if (!certificate.publicKey.equals(key))
     throw refuse("its public key does not match the certificate signing request");
   const identity = identityOf(certificate);

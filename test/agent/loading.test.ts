@@ -34,7 +34,7 @@ test("an agent starts without loading manager-only and on-demand modules", async
     "agent/node/lifecycle/init.ts",
     "agent/reconciler/docker.ts",
     "core/store/sqlite-store.ts",
-    "@peculiar/x509",
+    "@peculiar/asn1-x509",
     "dockerode",
     "re2js",
     "yaml",

@@ -1,12 +1,13 @@
 import { describe, expect, test } from "bun:test";
+import { AsnConvert, OctetString } from "@peculiar/asn1-schema";
 import * as fc from "fast-check";
 import { ClusterError } from "../../../core/errors.ts";
-import { encodeDer, readDerChildren, readDerElement } from "../../../net/pki/der.ts";
+import { readDerChildren, readDerElement } from "../../../net/pki/der.ts";
 
 describe("readDerElement()", () => {
-  test("reads what encodeDer() wrote, at every length form", () => {
+  test("reads every length form", () => {
     for (const length of [0, 1, 127, 128, 255, 256, 65_535]) {
-      const bytes = encodeDer(0x04, new Uint8Array(length));
+      const bytes = new Uint8Array(AsnConvert.serialize(new OctetString(length)));
       const { tag, start, end } = readDerElement(bytes, 0);
       expect({ tag, size: end - start, end }).toEqual({ tag: 4, size: length, end: bytes.length });
     }

@@ -2,7 +2,6 @@
  * Scripted regression scenarios for the cluster simulator. Each runs with several seeds, because the seed decides which
  * manager leads and which is contacted first.
  */
-import "reflect-metadata";
 import { describe, expect, test } from "bun:test";
 import { newId } from "../../../core/ids.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";

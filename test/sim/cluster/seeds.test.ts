@@ -1,5 +1,4 @@
 /** Fixed seeds of the control-plane simulator; `bun scripts/sim-cluster.ts` runs many more. */
-import "reflect-metadata";
 import { describe, expect, test } from "bun:test";
 import { simulateCluster } from "./simulate.ts";
 
