@@ -3,12 +3,16 @@
  * main thread loads at startup, because dockerode is slow to load and uses a lot of memory. test/agent/loading.test.ts
  * checks this.
  */
+import { AsyncLocalStorage } from "node:async_hooks";
 import Dockerode from "dockerode";
 import { ClusterError } from "../../core/errors.ts";
+import { withTimeout } from "../../net/rpc/timeout.ts";
 import { apiPrefix } from "./api-version.ts";
-import { engineRejected } from "./errors.ts";
+import { engineRejected, isEngineSlow } from "./errors.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
+/** How long a request that changes the engine's state may continue after its caller has timed out. */
+const CHANGE_TIMEOUT_MS = 600_000;
 /**
  * The longest delay that setTimeout supports; with a longer one it fires immediately. Timeouts are capped at this
  * value, because a stop grace period can be arbitrarily long.
@@ -24,15 +28,19 @@ type Modem = {
   dial(options: object, callback: (error: unknown, ...rest: unknown[]) => void): void;
 };
 
+/** The signal of the current call. Most dockerode methods cannot take one, so it is added below them. */
+const callSignal = new AsyncLocalStorage<AbortSignal>();
+
 /** Creates a dockerode client that uses the negotiated API version for each request. */
 export function connectEngine(socketPath: string): Dockerode {
   const engine = withoutDockerVariables(() => new Dockerode({ socketPath }));
   const modem = engine.modem as Modem;
   const dial = modem.dial.bind(modem);
   modem.dial = (options, callback) => {
+    const abortSignal = callSignal.getStore();
     apiPrefix(socketPath).then((prefix) => {
       modem.version = prefix.slice(1);
-      dial(options, callback);
+      dial({ ...options, abortSignal }, callback);
     }, callback);
   };
   return engine;
@@ -60,41 +68,58 @@ export function asBody<T>(body: object, query: Record<string, string> = {}): T {
   return { _query: query, _body: body } as T;
 }
 
+/** Runs dockerode calls so that `signal` closes their connections. */
+export function withSignal<T>(signal: AbortSignal, run: () => Promise<T>): Promise<T> {
+  return callSignal.run(signal, run);
+}
+
 /**
- * Runs a dockerode call with a timeout. `action`, such as "start container", appears in error messages.
- * @throws {ClusterError} with code `unavailable` or `docker`, as described in errors.ts.
+ * Runs dockerode calls with a timeout. `action`, such as "start container", appears in error messages. Both methods
+ * throw a ClusterError with code `unavailable` or `docker`, as described in errors.ts.
  */
-export async function call<T>(
-  action: string,
-  run: (signal: AbortSignal) => Promise<T>,
-  timeoutMs = CALL_TIMEOUT_MS,
-): Promise<T> {
-  const abort = new AbortController();
-  let timer: Timer | undefined;
-  try {
-    return await Promise.race([
-      run(abort.signal),
-      new Promise<never>((_resolve, reject) => {
-        timer = setTimeout(
-          () => {
-            reject(
-              new ClusterError(
-                "unavailable",
-                `Docker Engine request "${action}" timed out after ${timeoutMs} ms`,
-                { details: { isSlow: true } },
-              ),
-            );
-            abort.abort();
-          },
-          Math.min(timeoutMs, TIMER_MS_MAX),
-        );
-      }),
-    ]);
-  } catch (error) {
-    throw mapError(action, error);
-  } finally {
-    clearTimeout(timer);
-  }
+export type Calls = {
+  /** Runs a call, and closes its connection if it times out. */
+  call<T>(action: string, run: () => Promise<T>, timeoutMs?: number): Promise<T>;
+  /**
+   * Runs a call that changes `target`. Newer engines cancel a request when its connection closes, so a slow change
+   * would never finish. The request therefore outlives the timeout, and a retry waits for it instead of opening another
+   * connection.
+   */
+  change<T>(action: string, target: string, run: () => Promise<T>): Promise<T>;
+};
+
+export function createCalls({
+  callTimeoutMs = CALL_TIMEOUT_MS,
+  changeTimeoutMs = CHANGE_TIMEOUT_MS,
+} = {}): Calls {
+  const changes = new Map<string, Promise<unknown>>();
+  const call: Calls["call"] = async (action, run, timeoutMs = callTimeoutMs) => {
+    const abort = new AbortController();
+    try {
+      return await within(timeoutMs, action, withSignal(abort.signal, run));
+    } catch (error) {
+      if (isEngineSlow(error)) abort.abort();
+      throw mapError(action, error);
+    }
+  };
+  return {
+    call,
+    change: <T>(action: string, target: string, run: () => Promise<T>) => {
+      const key = `${action} ${target}`;
+      // The cast is safe because calls with the same action have the same result type.
+      const pending =
+        (changes.get(key) as Promise<T> | undefined) ??
+        call(action, run, changeTimeoutMs).finally(() => changes.delete(key));
+      changes.set(key, pending);
+      return within(callTimeoutMs, action, pending);
+    },
+  };
+}
+
+function within<T>(timeoutMs: number, action: string, work: Promise<T>): Promise<T> {
+  const message = `Docker Engine request "${action}" timed out after ${timeoutMs} ms`;
+  const late = () => new ClusterError("unavailable", message, { details: { isSlow: true } });
+  return withTimeout(work, Math.min(timeoutMs, TIMER_MS_MAX), late);
 }
 
 /**

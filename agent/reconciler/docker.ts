@@ -5,7 +5,15 @@
 import type Dockerode from "dockerode";
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import { asBody, call, connectEngine, pullError } from "../engine/dockerode.ts";
+import { withTimeout } from "../../net/rpc/timeout.ts";
+import {
+  asBody,
+  type Calls,
+  connectEngine,
+  createCalls,
+  pullError,
+  withSignal,
+} from "../engine/dockerode.ts";
 import { unlessStatus } from "../engine/errors.ts";
 import { firewallProblem } from "../engine/firewall.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
@@ -131,9 +139,13 @@ const PULL_STALL_TIMEOUT_MS = 300_000;
  */
 export function createDocker(
   socketPath: string,
-  { pullSilenceMsMax = PULL_STALL_TIMEOUT_MS } = {},
+  {
+    pullSilenceMsMax = PULL_STALL_TIMEOUT_MS,
+    ...timeouts
+  }: { pullSilenceMsMax?: number; callTimeoutMs?: number; changeTimeoutMs?: number } = {},
 ): Docker {
   const engine = connectEngine(socketPath);
+  const { call, change } = createCalls(timeouts);
   return {
     info: async () => {
       const info: RawInfo = await call("info", () => engine.info());
@@ -145,33 +157,29 @@ export function createDocker(
       };
     },
     listContainers: async (label) => {
-      const list = await call("list containers", (abortSignal) =>
-        engine.listContainers({ all: true, filters: { label: [label] }, abortSignal }),
+      const list = await call("list containers", () =>
+        engine.listContainers({ all: true, filters: { label: [label] } }),
       );
       return list.map((item) => ({ id: item.Id, labels: item.Labels ?? {} }));
     },
     inspectContainer: (id) =>
-      unlessStatus([404], () =>
-        call("inspect container", (abortSignal) =>
-          engine.getContainer(id).inspect({ abortSignal }),
-        ),
-      ),
+      unlessStatus([404], () => call("inspect container", () => engine.getContainer(id).inspect())),
     createContainer: async (name, body) => {
-      const created = await call("create container", () =>
+      const created = await change("create container", name, () =>
         engine.createContainer(asBody<Dockerode.ContainerCreateOptions>(body, { name })),
       );
       return created.id;
     },
     startContainer: async (id) => {
       await unlessStatus([304], () =>
-        call("start container", () => engine.getContainer(id).start()),
+        change("start container", id, () => engine.getContainer(id).start()),
       );
     },
     stopContainer: async (id, graceSeconds) => {
       await unlessStatus([304, 404], () =>
         call(
           "stop container",
-          (abortSignal) => engine.getContainer(id).stop({ abortSignal }),
+          () => engine.getContainer(id).stop(),
           graceSeconds * 1_000 + STOP_MARGIN_MS,
         ),
       );
@@ -179,7 +187,9 @@ export function createDocker(
     removeContainer: async (id) => {
       // Status 409 means that the removal is already in progress.
       await unlessStatus([404, 409], () =>
-        call("remove container", () => engine.getContainer(id).remove({ v: true, force: true })),
+        change("remove container", id, () =>
+          engine.getContainer(id).remove({ v: true, force: true }),
+        ),
       );
     },
     hasImage: async (reference) => {
@@ -191,7 +201,7 @@ export function createDocker(
     pullImage: (reference, registryAuth, onAnswer) =>
       pullImage(engine, { reference, registryAuth, silenceMsMax: pullSilenceMsMax }, onAnswer),
     createVolume: async (body) => {
-      await call("create volume", () =>
+      await change("create volume", body.Name, () =>
         engine.createVolume(asBody<Dockerode.VolumeCreateOptions>(body)),
       );
       // dockerode discards the create response, so inspect the volume.
@@ -200,8 +210,8 @@ export function createDocker(
       return volume.Options ?? {};
     },
     listNetworks: async (label) => {
-      const list = await call("list networks", (abortSignal) =>
-        engine.listNetworks({ filters: { label: [label] }, abortSignal }),
+      const list = await call("list networks", () =>
+        engine.listNetworks({ filters: { label: [label] } }),
       );
       return list.map((item) => ({
         id: item.Id,
@@ -218,22 +228,24 @@ export function createDocker(
         return found;
       }),
     createNetwork: async (body) => {
-      await call("create network", () =>
+      await change("create network", body.Name, () =>
         engine.createNetwork(asBody<Dockerode.NetworkCreateOptions>(body)),
       );
     },
     removeNetwork: async (id) => {
-      await unlessStatus([404], () => call("remove network", () => engine.getNetwork(id).remove()));
+      await unlessStatus([404], () =>
+        change("remove network", id, () => engine.getNetwork(id).remove()),
+      );
     },
     connectNetwork: async (networkId, containerId, endpoint) => {
-      await call("connect network", () =>
+      await change("connect network", `${networkId} ${containerId}`, () =>
         engine.getNetwork(networkId).connect({
           Container: containerId,
           EndpointConfig: endpoint,
         }),
       );
     },
-    watchEvents: (handlers) => watchEvents(engine, handlers),
+    watchEvents: (handlers) => watchEvents(engine, call, handlers),
   };
 }
 
@@ -247,11 +259,21 @@ async function pullImage(
   onAnswer: () => void = () => {},
 ): Promise<void> {
   const authconfig = registryAuth ? decodeRegistryAuth(registryAuth) : undefined;
+  const stalled = () =>
+    new ClusterError(
+      "docker",
+      `Cannot pull image "${reference}": no progress for ${silenceMsMax / 1_000} s`,
+    );
+  const abort = new AbortController();
   let stream: NodeJS.ReadableStream;
   try {
-    // No timeout here: the engine sends the response headers only after it has reached the registry.
-    stream = await engine.pull(reference, authconfig ? { authconfig } : {});
+    const response = withSignal(abort.signal, () =>
+      engine.pull(reference, authconfig ? { authconfig } : {}),
+    );
+    // The usual timeout is too short, because the engine sends the headers only after it has reached the registry.
+    stream = await withTimeout(response, silenceMsMax, stalled);
   } catch (error) {
+    abort.abort();
     throw pullError(error);
   }
   onAnswer();
@@ -263,12 +285,7 @@ async function pullImage(
       progress.note(line);
       if (progress.isUnpacking()) return;
       timer = setTimeout(() => {
-        reject(
-          new ClusterError(
-            "docker",
-            `Cannot pull image "${reference}": no progress for ${silenceMsMax / 1_000} s`,
-          ),
-        );
+        reject(stalled());
         // This is a node:http stream, which has destroy() although the declared type does not.
         (stream as NodeJS.ReadableStream & { destroy(): void }).destroy();
       }, silenceMsMax);
@@ -359,6 +376,7 @@ const EVENT_LINE_MAX = 1_000_000;
 
 async function watchEvents(
   engine: Dockerode,
+  call: Calls["call"],
   handlers: { onEvent(event: EngineEvent): void; onEnd(): void },
 ): Promise<{ close(): void }> {
   const stream = await call("watch events", () =>
