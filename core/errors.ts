@@ -32,7 +32,9 @@ export type ErrorReason =
    */
   | "node-rejected"
   /** The peer sent nothing, not even keepalives, until the connection timed out. */
-  | "keepalive-timeout";
+  | "keepalive-timeout"
+  /** An image registry has responded with status 429, and pulls from it are paused. */
+  | "rate-limited";
 
 export const reasonDetails = (reason: ErrorReason) => ({ reason });
 

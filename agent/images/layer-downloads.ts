@@ -52,7 +52,7 @@ type Download = {
 export function createLayerDownloads(ports: {
   store: BlobStore;
   /** Creates a registry client with the local engine's settings. */
-  openRegistry(source: LayerSource): Promise<Registry>;
+  openRegistry(source: LayerSource): Promise<Pick<Registry, "layer">>;
   log: Pick<Logger, "info" | "warn">;
   partWaitMs?: number;
 }): LayerDownloads {

@@ -4,16 +4,38 @@
  *
  * 1. Credentials go only to the registry and its token service, and never over plain HTTP if the registry uses TLS.
  * 2. Unsupported features cause an error, after which the engine pulls the image by itself.
- * 3. Only the start of an error response is read, and redirects can never lead to local files.
+ * 3. Status 429 throws a RateLimitResponse, which rate-limits.ts turns into a pause.
+ * 4. Only the start of an error response is read, and redirects can never lead to local files.
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
+import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
 import { decodeRegistryAuth } from "../reconciler/registry-auth.ts";
 import type { Endpoint } from "./endpoints.ts";
 
 export type Manifest = { bytes: Uint8Array; type: string; digest: string };
 
+/** A response with status 429. `text` is the start of its body. */
+export class RateLimitResponse extends ClusterError {
+  readonly host: string;
+  readonly retryAfterMs: number | undefined;
+  readonly text: string;
+
+  constructor(host: string, retryAfterMs: number | undefined, text: string) {
+    super("busy", `${host} responded with status 429`);
+    this.host = host;
+    this.retryAfterMs = retryAfterMs;
+    this.text = text;
+  }
+}
+
 export type Registry = {
+  /**
+   * Resolves a tag or digest with a HEAD request, which Docker Hub does not count as a pull. Returns undefined if the
+   * registry rejects the request or sends no digest. Only a GET request can then return the manifest or the reason.
+   * @throws {ClusterError} with code `unavailable` if a retry may succeed.
+   */
+  digestOf(version: string): Promise<string | undefined>;
   /**
    * Fetches a manifest by tag or digest.
    * @throws {ClusterError} with code `unavailable` if a retry may succeed. Any other code means a permanent failure.
@@ -88,7 +110,9 @@ export function createRegistry(
 
   const ask = async (path: string, asked: RegistryRequest): Promise<Response> => {
     let last: unknown;
-    for (const endpoint of known ? [known] : endpoints) {
+    // A mirror has its own quota, so the endpoints behind it remain as fallbacks.
+    const fallbacks = known?.isMirror ? endpoints.slice(endpoints.indexOf(known) + 1) : [];
+    for (const endpoint of known ? [known, ...fallbacks] : endpoints) {
       if (hasTls && endpoint.url.protocol === "http:" && !endpoint.isMirror) continue;
       try {
         const answer = await askOne(endpoint, path, asked);
@@ -97,16 +121,29 @@ export function createRegistry(
         return answer;
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        last = error;
+        if (!(last instanceof RateLimitResponse) || error instanceof RateLimitResponse)
+          last = error;
       }
     }
     known = undefined;
     throw last;
   };
 
+  const accept = MANIFEST_TYPES.join(", ");
   return {
+    digestOf: async (version) => {
+      try {
+        const { headers } = await ask(`manifests/${version}`, { method: "HEAD", accept });
+        if (version.includes(":")) return version;
+        const digest = headers.get("docker-content-digest") ?? "";
+        return LAYER_DIGEST.test(digest) ? digest : undefined;
+      } catch (error) {
+        if (error instanceof ClusterError && error.code === "failed-precondition") return undefined;
+        throw error;
+      }
+    },
     manifest: async (version) => {
-      const answer = await ask(`manifests/${version}`, { accept: MANIFEST_TYPES.join(", ") });
+      const answer = await ask(`manifests/${version}`, { accept });
       const bytes = await readAll(answer, MANIFEST_BYTES_MAX);
       const digest = `sha256:${new Bun.CryptoHasher("sha256").update(bytes).digest("hex")}`;
       if (version.includes(":") && version !== digest) {
@@ -145,13 +182,15 @@ function apiUrl(endpoint: Endpoint, path: string): URL {
 }
 
 type RegistryRequest = {
+  /** @default GET */
+  method?: "HEAD";
   accept: string;
   range?: string;
   authorization?: string;
   signal?: AbortSignal;
 };
 
-/** Sends a GET request and follows redirects. Resolves as soon as the response headers arrive. */
+/** Sends a request and follows redirects. Resolves as soon as the response headers arrive. */
 async function send(endpoint: Endpoint, first: URL, asked: RegistryRequest): Promise<Response> {
   let url = first;
   for (let hop = 0; hop <= REDIRECTS_MAX; hop += 1) {
@@ -160,7 +199,12 @@ async function send(endpoint: Endpoint, first: URL, asked: RegistryRequest): Pro
     if (asked.authorization && url.origin === first.origin) {
       headers.set("Authorization", asked.authorization);
     }
-    const answer = await fetchHead(endpoint, url, { headers }, asked.signal);
+    const answer = await fetchHead(
+      endpoint,
+      url,
+      { method: asked.method ?? "GET", headers },
+      asked.signal,
+    );
     const location = answer.headers.get("location");
     if (answer.status < 301 || answer.status > 308 || location === null) return answer;
     await answer.body?.cancel();
@@ -236,13 +280,31 @@ function assertTls(endpoint: Endpoint, url: URL): void {
 
 async function responseError(answer: Response, host: string): Promise<ClusterError> {
   const text = await beginningOf(answer);
-  // Rate limits, timeouts and server errors are temporary.
-  const mayPass = answer.status === 429 || answer.status === 408 || answer.status >= 500;
+  if (answer.status === 429) {
+    return new RateLimitResponse(
+      host,
+      retryAfterMsOf(answer.headers),
+      text.replace(/\s+/g, " ").trim(),
+    );
+  }
+  // Timeouts and server errors are temporary.
+  const mayPass = answer.status === 408 || answer.status >= 500;
   return new ClusterError(
     mayPass ? "unavailable" : "failed-precondition",
     `${host} responded with status ${answer.status}${text === "" ? "" : `: ${text}`}`,
     mayPass ? { retry: "later" } : {},
   );
+}
+
+/** Parses Retry-After, which holds a number of seconds or a date (RFC 9110 §10.2.3). */
+function retryAfterMsOf(headers: Headers): number | undefined {
+  const value = headers.get("retry-after") ?? "";
+  if (/^\d+$/.test(value)) return Number(value) * 1_000;
+  // Date.parse also accepts text such as "-5", but an HTTP date starts with the weekday.
+  const atMs = /^[A-Za-z]{3}/.test(value) ? Date.parse(value) : Number.NaN;
+  // Compare with the registry's clock, because this host's clock may be wrong.
+  const nowMs = Date.parse(headers.get("date") ?? "") || Date.now();
+  return Number.isNaN(atMs) ? undefined : atMs - nowMs;
 }
 
 /** Reads the start of an error response for display, without waiting for a body that never ends. */

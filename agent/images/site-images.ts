@@ -3,8 +3,9 @@
  * lets them download each layer only once. Before the engine pulls an image, this agent feeds it the layers from the
  * hosts of the site. See DESIGN.md.
  *
- * 1. A failure here never fails the pull: the engine's normal pull always follows and fetches any missing layers.
- * 2. The manifest is fetched first, with the task's credentials, so the cache gives no access without them.
+ * 1. A failure here never fails the pull: the engine's normal pull follows and fetches any missing layers. The
+ *    exception is a registry's rate limit, against which that pull would count.
+ * 2. The reference is resolved first, with the task's credentials, so the cache gives no access without them.
  * 3. A host that is the only one in its site opens no port.
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
@@ -15,6 +16,7 @@ import { LAYER_PORT } from "../../net/mesh/plan/names.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
 import { type RpcServer, startRpcServer } from "../../net/rpc/server.ts";
+import type { RpcHandlers } from "../../net/rpc/serving.ts";
 import { createEngine } from "../engine/client.ts";
 import type { Logger } from "../host/logger.ts";
 import { endpointsOf } from "./endpoints.ts";
@@ -23,9 +25,13 @@ import { parseImageName } from "./image-name.ts";
 import { createLayerDownloads } from "./layer-downloads.ts";
 import { createLayerStore } from "./layer-store.ts";
 import { createLoopbackRegistry } from "./loopback-registry.ts";
+import { createManifestCache } from "./manifest-cache.ts";
 import { manifestContent } from "./manifest-content.ts";
+import { createRateLimits, isRateLimited } from "./rate-limits.ts";
 import { createRegistry } from "./registry.ts";
-import { createSiteLayers, type SiteHost } from "./site-layers.ts";
+import { createSiteLayers } from "./site-layers.ts";
+import { createSitePeers, type SiteHost } from "./site-peers.ts";
+import { createPauseSharing } from "./site-rate-limits.ts";
 
 /** How long a layer is kept after its last use. The next host in a rolling update may still need it. */
 const KEPT_MS = 3_600_000;
@@ -38,14 +44,17 @@ export type SiteImages = {
   site(self: SiteHost, others: readonly SiteHost[]): void;
   /**
    * Preloads the image into the engine, using layers shared between nearby hosts. Never rejects, because the engine's
-   * normal pull fetches whatever is missing. `onAnswer` is called when the registry has returned the manifest. Call
-   * `release` after that normal pull, to remove the temporary image name.
+   * normal pull fetches whatever is missing. `onAnswer` is called when the registry has resolved the reference.
    */
-  seed(
-    wish: { reference: string; auth?: string },
-    onAnswer: () => void,
-  ): Promise<{ release(): Promise<void> }>;
+  seed(wish: { reference: string; auth?: string }, onAnswer: () => void): Promise<Seeded>;
   end(): Promise<void>;
+};
+
+export type Seeded = {
+  /** Removes the temporary image name. Call it after the engine's normal pull. */
+  release(): Promise<void>;
+  /** Describes the registry's rate limit, if one is in effect. The engine must not pull the image then. */
+  rateLimit?: string;
 };
 
 export type SiteImagesDeps = {
@@ -79,22 +88,33 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
   const store = createLayerStore(ports.dir);
   const loopback = createLoopbackRegistry(ports.random);
   let others: readonly SiteHost[] = [];
-  const openRegistry = async (source: LayerSource) =>
-    createRegistry(source, await endpointsOf(engine, source.registry));
+  const peers = createSitePeers({ identity: ports.identity, hosts: () => others, port });
+  const rateLimits = createRateLimits({ share: createPauseSharing(peers) });
+  const manifests = createManifestCache();
+  const openRegistry = async (source: LayerSource) => {
+    const registry = createRegistry(source, await endpointsOf(engine, source.registry));
+    return manifests.wrap(source, rateLimits.guard(source, registry));
+  };
   const downloads = createLayerDownloads({ store, openRegistry, log });
   const layers = createSiteLayers({
-    identity: ports.identity,
-    hosts: () => others,
+    peers,
     own: downloads.part,
-    port,
     hostRetryTimeoutMs: ports.hostRetryTimeoutMs,
   });
-  const server = createServer({ ...ports, port, part: downloads.part, hosts: () => others });
+  const handlers: RpcHandlers = {
+    "layer-part": downloads.part,
+    "registry-pause": async ({ quota, pause: reported }) => {
+      const pause = rateLimits.merge(quota, reported);
+      return pause ? { pause } : {};
+    },
+  };
+  const server = createServer({ ...ports, port, handlers, hosts: () => others });
   let seedCount = 0;
+  let loggedLimit: string | undefined;
 
   const look = () => {
     server.look();
-    if (seedCount === 0) layers.rest();
+    if (seedCount === 0) peers.disconnect();
     store.sweep(KEPT_MS, downloads.activeIds()).catch((error: unknown) => {
       log.warn({ err: reasonOf(error) }, "Failed to remove old image layers from the site cache");
     });
@@ -108,26 +128,27 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
   const seed = async (
     { reference, auth }: { reference: string; auth?: string },
     onAnswer: () => void,
-  ): Promise<{ release(): Promise<void> }> => {
+  ): Promise<Seeded> => {
     const name = parseImageName(reference);
     if (!name) return NOTHING;
     const { registry: host, repository, version } = name;
     const source = { registry: host, repository, ...(auth ? { auth } : {}) };
     const registry = await openRegistry(source);
-    const manifest = await withTimeout(
-      registry.manifest(version),
-      MANIFEST_TIMEOUT_MS,
-      manifestTimeoutError,
-    );
+    const inTime = <T>(request: Promise<T>) =>
+      withTimeout(request, MANIFEST_TIMEOUT_MS, manifestTimeoutError);
+    const digest =
+      (await inTime(registry.digestOf(version))) ??
+      (await inTime(registry.manifest(version))).digest;
     onAnswer();
-    if (await engineImages.has(reference, manifest.digest)) return NOTHING;
+    if (await engineImages.has(reference, digest)) return NOTHING;
+    const manifest = await inTime(registry.cachedManifest(digest));
     const isRegistryThere = () =>
-      registry.manifest(manifest.digest).then(
+      registry.digestOf(digest).then(
         () => true,
         () => false,
       );
     const abort = new AbortController();
-    const content = manifestContent(registry, manifest, {
+    const content = manifestContent({ manifest: registry.cachedManifest }, manifest, {
       layer: (wish, signal) => layers.read({ ...wish, source }, { isRegistryThere, signal }),
       failed: (error) => abort.abort(error),
     });
@@ -159,6 +180,13 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
       try {
         return await seed(wish, onAnswer);
       } catch (error) {
+        if (isRateLimited(error)) {
+          if (error.message !== loggedLimit) {
+            log.warn({ image: wish.reference, err: error.message }, "Image pull postponed");
+          }
+          loggedLimit = error.message;
+          return { ...NOTHING, rateLimit: error.message };
+        }
         // Catch every error, including bugs, because the engine can still pull the image directly.
         const about = { image: wish.reference, err: reasonOf(error) };
         if (error instanceof ClusterError)
@@ -179,7 +207,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
     end: async () => {
       clearInterval(looking);
       downloads.end();
-      layers.rest();
+      peers.disconnect();
       await server.end();
     },
   };
@@ -187,7 +215,7 @@ export function createSiteImages(ports: SiteImagesDeps): SiteImages {
 
 type LayerServerDeps = Pick<SiteImagesDeps, "identity" | "log"> & {
   port: number;
-  part: Parameters<typeof createSiteLayers>[0]["own"];
+  handlers: RpcHandlers;
   hosts(): readonly SiteHost[];
 };
 
@@ -195,7 +223,7 @@ type LayerServerDeps = Pick<SiteImagesDeps, "identity" | "log"> & {
  * Creates the server that shares image layers with the other nodes that have the same `shoal.site` label. It listens on
  * this node's overlay (mesh) address.
  */
-function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
+function createServer({ identity, log, port, handlers, hosts }: LayerServerDeps) {
   let running: { server: RpcServer; address: string; certificatePem: string } | undefined;
   let wanted: string | undefined;
   let turn: Promise<void> = Promise.resolve();
@@ -222,7 +250,7 @@ function createServer({ identity, log, port, part, hosts }: LayerServerDeps) {
         host: address,
         port,
         tls: own.tls,
-        handlers: { "layer-part": part },
+        handlers,
         admit: ({ nodeId }) => {
           if (hosts().some((host) => host.nodeId === nodeId)) return;
           throw new ClusterError(

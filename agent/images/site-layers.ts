@@ -7,15 +7,11 @@
  * link. The reader skips a host that makes no progress although this node can reach the registry.
  */
 import { ClusterError } from "../../core/errors.ts";
-import type { TlsIdentity } from "../../net/pki/identity.ts";
-import { connectRpc } from "../../net/rpc/client.ts";
 import type { LayerPart } from "../../net/rpc/methods.ts";
-import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { LayerRequest } from "./layer-downloads.ts";
+import { isRateLimited } from "./rate-limits.ts";
+import type { SiteHost, SitePeers } from "./site-peers.ts";
 
-export type SiteHost = { nodeId: string; meshAddress: string };
-
-const CONNECT_TIMEOUT_MS = 3_000;
 const PART_TIMEOUT_MS = 30_000;
 /**
  * How long to retry a host that stopped responding. This allows its agent to restart and resume the partial download,
@@ -38,57 +34,27 @@ const STALL_TIMEOUT_MS = 300_000;
 export type SiteLayers = {
   /**
    * Streams the layer from offset `wish.at` until it is complete or the signal fires.
-   * @throws {ClusterError} if no host can download the layer.
+   * @throws {ClusterError} if no host can download the layer, or with the reason `rate-limited`.
    */
   read(
     wish: LayerRequest,
     reader: { isRegistryThere(): Promise<boolean>; signal: AbortSignal },
   ): AsyncGenerator<Uint8Array>;
-  /** Closes all connections. They are reopened on demand. */
-  rest(): void;
 };
 
 export function createSiteLayers(ports: {
-  /** Returns this node's identity, or undefined while it has no usable certificate. */
-  identity(): { nodeId: string; tls: TlsIdentity } | undefined;
-  /** Returns the other hosts with which this host shares image layers. */
-  hosts(): readonly SiteHost[];
+  peers: SitePeers;
   /** Requests layer data from this host's own downloader, for layers that this host is responsible for. */
   own(wish: LayerRequest): Promise<LayerPart>;
-  port: number;
   /** How long to retry an unresponsive host. @default HOST_RETRY_TIMEOUT_MS */
   hostRetryTimeoutMs?: number | undefined;
 }): SiteLayers {
-  const { hostRetryTimeoutMs = HOST_RETRY_TIMEOUT_MS } = ports;
-  const connections = new Map<string, Promise<RpcConnection>>();
+  const { peers, hostRetryTimeoutMs = HOST_RETRY_TIMEOUT_MS } = ports;
   const awayUntilMs = new Map<string, number>();
 
-  const connect = ({ nodeId, meshAddress }: SiteHost): Promise<RpcConnection> => {
-    const known = connections.get(nodeId);
-    if (known) return known;
-    const own = ports.identity();
-    if (!own)
-      throw new ClusterError(
-        "unavailable",
-        "cannot fetch image layers from other nodes: this node has no certificate",
-      );
-    const made = connectRpc({
-      addr: `${meshAddress}:${ports.port}`,
-      tls: own.tls,
-      timeoutMs: CONNECT_TIMEOUT_MS,
-      expectNodeId: nodeId,
-      expectRole: "any",
-    });
-    connections.set(nodeId, made);
-    const forget = () => {
-      if (connections.get(nodeId) === made) connections.delete(nodeId);
-    };
-    made.then((connection) => connection.onClose(forget), forget);
-    return made;
-  };
   const ask = async (host: SiteHost | undefined, wish: LayerRequest): Promise<LayerPart> => {
     if (!host) return ports.own(wish);
-    const connection = await connect(host);
+    const connection = await peers.connect(host);
     return connection.request("layer-part", wish, { timeoutMs: PART_TIMEOUT_MS });
   };
   const askPatiently = async (
@@ -108,17 +74,10 @@ export function createSiteLayers(ports: {
     }
   };
   /** Returns the hosts in the order in which to try them for this layer. `undefined` stands for this host. */
-  const inOrder = (digest: string): (SiteHost | undefined)[] => {
-    const self = ports.identity()?.nodeId ?? "";
-    const ranked = [undefined, ...ports.hosts()].map((host) => {
-      const nodeId = host?.nodeId ?? self;
-      return { host, rank: Bun.hash.xxHash64(`${digest} ${nodeId}`) };
-    });
-    return ranked
-      .toSorted((one, other) => (one.rank < other.rank ? -1 : 1))
-      .map(({ host }) => host)
+  const inOrder = (digest: string): (SiteHost | undefined)[] =>
+    peers
+      .ranked(digest)
       .filter((host) => !host || (awayUntilMs.get(host.nodeId) ?? 0) <= performance.now());
-  };
 
   return {
     read: async function* (wish, { isRegistryThere, signal }) {
@@ -160,6 +119,8 @@ export function createSiteLayers(ports: {
           return;
         } catch (error) {
           if (!(error instanceof ClusterError) || isSilent) throw error;
+          // The next host would spend the same quota.
+          if (isRateLimited(error)) throw error;
           last = error;
           if (host && isUnreachable(error)) {
             awayUntilMs.set(host.nodeId, performance.now() + SKIP_HOST_MS);
@@ -173,15 +134,6 @@ export function createSiteLayers(ports: {
           "cannot get the layer from the site cache: no host of the site responded",
         )
       );
-    },
-    rest: () => {
-      for (const connection of connections.values()) {
-        connection.then(
-          (open) => open.close(),
-          () => undefined,
-        );
-      }
-      connections.clear();
     },
   };
 }

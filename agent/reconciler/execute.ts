@@ -4,7 +4,7 @@
  * afterwards; the returned outcome only explains a failure.
  */
 import { unreachable } from "../../core/assert.ts";
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, hasReason } from "../../core/errors.ts";
 import { readEngineDns } from "../host/engine-dns.ts";
 import type { AssignedTask, NodeSettings } from "../../core/dispatcher/assignment.ts";
 import type { Network } from "../../core/objects/network.ts";
@@ -41,6 +41,8 @@ export type StepOutcome =
   /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
   | { type: "engine-away"; message: string }
   | { type: "failed"; message: string; isFatal: boolean }
+  /** Pulls from the image's registry are paused (agent/images/rate-limits.ts). The step is retried for a limited time. */
+  | { type: "rate-limited"; message: string }
   /** The container was removed before it could be started. */
   | { type: "container-gone"; message: string };
 
@@ -83,6 +85,7 @@ export async function executeStep(ports: ExecuteDeps, input: ExecuteInput): Prom
     if (error.code === "failed-precondition") {
       return { type: "failed", message: error.message, isFatal: false };
     }
+    if (hasReason(error, "rate-limited")) return { type: "rate-limited", message: error.message };
     if (isEngineUnavailable(error)) return { type: "engine-away", message: error.message };
     if (isContainerGone(error)) return { type: "container-gone", message: error.message };
     return { type: "failed", message: error.message, isFatal: failsTask(input.step, error) };

@@ -14,7 +14,7 @@
  *
  * Source: moby daemon/cluster/executor/container/adapter.go pullImage, controller.go Prepare.
  */
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, hasReason } from "../../core/errors.ts";
 import type { ContainerSpec } from "../../core/objects/task.ts";
 import { OPTION_LABEL_PREFIX } from "../specs/options/container-options.ts";
 import { imageReference } from "./container-spec.ts";
@@ -26,8 +26,8 @@ export type Images = {
   /**
    * Resolves when the image is present.
    * @param onFetch called when the task has to wait for a pull.
-   * @throws {ClusterError} with code `docker` if the image cannot be pulled (for example `No such image: x:latest`), or
-   * `unavailable` if the engine is down.
+   * @throws {ClusterError} with code `docker` if the image cannot be pulled (for example `No such image: x:latest`),
+   * `unavailable` if the engine is down, or with the reason `rate-limited` if the site has paused its pulls.
    */
   ensure(
     spec: Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">,
@@ -146,6 +146,7 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
       const { error } = await (pulls.get(key) ?? start(key, reference, registryAuth)).outcome;
       if (error === undefined) return;
       if (isEngineUnavailable(error) || !(error instanceof ClusterError)) throw error;
+      if (hasReason(error, "rate-limited")) throw error;
       if (mustPull) {
         throw new ClusterError(
           "docker",

@@ -183,7 +183,10 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         container: look.seen().containers.get(step.taskId),
         signal,
         onFetch: notice.begin,
-      }).finally(notice.end);
+      }).then((outcome) => {
+        notice.end(outcome.type === "rate-limited" ? outcome.message : undefined);
+        return outcome;
+      });
     });
 
   return pass;

@@ -57,9 +57,9 @@ export type ReconcilerInput =
   | { type: "image-answered"; id: number }
   /**
    * Responds to `image-wanted` once the image's layers have been fetched from the LAN's shared image cache. The engine
-   * can now pull the image.
+   * can now pull the image, unless `rateLimit` describes a registry's rate limit. No `image-pulled` follows then.
    */
-  | { type: "image-seeded"; id: number }
+  | { type: "image-seeded"; id: number; rateLimit?: string }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
   | { type: "wipe" }
   /** Stops all task containers because the host is shutting down. The response is `tasks-stopped`. */

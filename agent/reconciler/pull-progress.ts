@@ -17,6 +17,9 @@ export function failureIn(line: FailedLine): string | undefined {
   return line.errorDetail?.message ?? line.error;
 }
 
+/** The start of the message about a registry's rate limit. `docker service ps` shows only 30 characters of an error. */
+export const RATE_LIMIT_PREFIX = "registry rate limit";
+
 /** Statuses that mean that a layer has been downloaded completely. */
 const LAYER_DOWNLOADED =
   /^(?:Verifying Checksum|Download complete|Extracting|Pull complete|Already exists|Layer already exists)/;

@@ -56,6 +56,10 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     const last = attempts.get(taskId);
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();
+    const isRateLimited = outcome.type === "rate-limited";
+    // The wait for a rate limit has its own, longer timeout.
+    const isSameWait =
+      isSame && !last.isEngineAway && (last.isRateLimited ?? false) === isRateLimited;
     // Record the operation even if it reported success. If the same operation is needed again, this one had no effect,
     // so the retry must back off.
     attempts.set(taskId, {
@@ -67,8 +71,9 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
       isFatal: outcome.type === "failed" && outcome.isFatal,
       isEngineAway: outcome.type === "engine-away",
       isContainerGone: outcome.type === "container-gone",
+      isRateLimited,
       count: isSame ? last.count + 1 : 1,
-      firstAtMs: isSame && !last.isEngineAway ? last.firstAtMs : nowMs,
+      firstAtMs: isSameWait ? last.firstAtMs : nowMs,
       atMs: nowMs,
     });
   };

@@ -109,6 +109,8 @@ export type Attempt = {
   isEngineAway: boolean;
   /** True if the container had been removed before the step ran. */
   isContainerGone?: boolean;
+  /** True if pulls from the image's registry were paused. */
+  isRateLimited?: boolean;
   count: number;
   firstAtMs: UnixMs;
   atMs: UnixMs;
@@ -121,6 +123,8 @@ const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;
 /** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
 export const PREPARE_WAIT_MS = 30_000;
+/** How long a task waits for a registry's rate limit. Its replacement may then go to another node. */
+export const RATE_LIMIT_WAIT_MS = 900_000;
 
 /** Returns the earliest time at which a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
 export function retryAtMs(attempt: Pick<Attempt, "count" | "atMs">): UnixMs {
@@ -282,7 +286,8 @@ function stepMissing(
   if (attempt?.step === "prepare") {
     // Use the absolute value in case the clock was set back.
     const waitedMs = Math.abs(nowMs - attempt.firstAtMs);
-    const hasWaited = !attempt.isEngineAway && waitedMs >= PREPARE_WAIT_MS;
+    const waitMsMax = attempt.isRateLimited ? RATE_LIMIT_WAIT_MS : PREPARE_WAIT_MS;
+    const hasWaited = !attempt.isEngineAway && waitedMs >= waitMsMax;
     if (attempt.isFatal || hasWaited) return fail(task, record, situation, attempt.message);
   }
   return engineStep({ type: "prepare", taskId: task.id }, situation);

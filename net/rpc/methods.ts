@@ -14,7 +14,13 @@ import {
   returns,
 } from "./declare.ts";
 import { type FanOutMethods, type QueryMethods, queryMethodDeclarations } from "./node-queries.ts";
-import type { LayerPart, ManagerAddress, ManagerStatus, NetReport } from "./payloads.ts";
+import type {
+  LayerPart,
+  ManagerAddress,
+  ManagerStatus,
+  NetReport,
+  RegistryPause,
+} from "./payloads.ts";
 import {
   ATTACHMENT_NAMES_MAX,
   assignmentsMessage,
@@ -32,6 +38,7 @@ import {
   logTask,
   nothing,
   pem,
+  registryPause,
   relayedPeer,
   sessionOpen,
   shortText,
@@ -345,6 +352,15 @@ const PROTOCOL_METHODS = {
       source: layerSource,
     }),
     result: returns<LayerPart>(),
+  },
+  /**
+   * Reports a registry's rate limit to another node of the site, if `pause` is set, and returns the pause that this
+   * node knows for the quota (agent/images/site-rate-limits.ts).
+   */
+  "registry-pause": {
+    role: "worker",
+    params: z.object({ quota: shortText, pause: registryPause.exactOptional() }),
+    result: returns<{ pause?: RegistryPause }>(),
   },
 } satisfies Record<string, MethodDeclaration>;
 

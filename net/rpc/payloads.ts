@@ -11,6 +11,7 @@ import type {
   netNodeReport,
   nodeUsage,
   portConnections,
+  registryPause,
   taskUsage,
   usage,
   usagePoint,
@@ -25,6 +26,7 @@ export type LogEnd = z.output<typeof logEnd>;
 export type LayerSource = z.output<typeof layerSource>;
 /** A chunk of an image layer. `isWaiting` is true if the layer's download is still queued behind other layers. */
 export type LayerPart = { bytes: Uint8Array; isWaiting?: boolean };
+export type RegistryPause = z.output<typeof registryPause>;
 
 export type NetFinding = z.output<typeof netFinding>;
 export type NetNodeReport = z.output<typeof netNodeReport>;

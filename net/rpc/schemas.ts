@@ -247,6 +247,8 @@ export const logOpen = z.object({
   details: z.boolean(),
   /** The flow control window: how many bytes may be sent before the reader has consumed any. */
   windowBytes: count,
+  /** The API user. Releases up to 0.2.0 neither send nor read it. */
+  user: shortText.exactOptional(),
 });
 
 export const logEnd = z.object({
@@ -266,6 +268,9 @@ export const layerSource = z.object({
   /** Credentials in the format of the X-Registry-Auth header. */
   auth: z.string().max(REGISTRY_AUTH_MAX).exactOptional(),
 });
+
+/** A pause in the requests to a registry after status 429: its remaining time, and the text that tasks show. */
+export const registryPause = z.object({ restMs: count, message: text });
 
 // ---- results of node queries ------------------------------------------------------------------------
 

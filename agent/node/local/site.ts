@@ -70,8 +70,9 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
     const wish = { reference, ...(auth ? { auth } : {}) };
     const loaded = await images;
     const seeded = await loaded?.seed(wish, () => ports.tell({ type: "image-answered", id }));
-    if (seeded) releases.set(id, seeded.release);
-    ports.tell({ type: "image-seeded", id });
+    const rateLimit = seeded?.rateLimit;
+    if (seeded && rateLimit === undefined) releases.set(id, seeded.release);
+    ports.tell({ type: "image-seeded", id, ...(rateLimit === undefined ? {} : { rateLimit }) });
   };
 
   return {

@@ -30,7 +30,7 @@ afterEach(() => {
 
 function open(layer: Registry["layer"]): LayerDownloads {
   const log = { info: () => undefined, warn: () => undefined };
-  const openRegistry = async () => ({ layer, manifest: () => Promise.reject(new Error("unused")) });
+  const openRegistry = async () => ({ layer });
   const store = createLayerStore(dir);
   downloads = createLayerDownloads({ store, openRegistry, log, partWaitMs: 400 });
   return downloads;

@@ -42,7 +42,9 @@ export async function startRegistry(
     }
     const layer = found.find(({ digest }) => url.endsWith(`/blobs/${digest}`));
     if (url.includes("/manifests/")) {
-      response.writeHead(200, { "Content-Type": type }).end(manifest);
+      response
+        .writeHead(200, { "Content-Type": type, "Docker-Content-Digest": registry.digest })
+        .end(manifest);
     } else if (layer) {
       const at = Number(/^bytes=(\d+)-$/.exec(range ?? "")?.[1] ?? 0);
       const { length } = layer.bytes;

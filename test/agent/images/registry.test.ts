@@ -127,10 +127,45 @@ test.each(["/cache/hub", "/cache/hub/", "/cache/hub/v2/"])(
   },
 );
 
+test.each([
+  [{ "Retry-After": "600" }, 600_000],
+  [
+    { "Retry-After": "Mon, 01 Jan 2001 00:02:00 GMT", Date: "Mon, 01 Jan 2001 00:00:00 GMT" },
+    120_000,
+  ],
+  [{ "Retry-After": "-5" }, undefined],
+  [{ "Retry-After": "soon" }, undefined],
+  [{}, undefined],
+])("status 429 with %j asks for a pause of %p ms", (headers, retryAfterMs) => {
+  mock.answer = () => ({ status: 429, headers, body: "slow\ndown\n" });
+  const expected = { host: mock.host, retryAfterMs, text: "slow down" };
+  expect(open().manifest("1")).rejects.toMatchObject(expected);
+});
+
+test("a rate-limited mirror falls back to the registry, and is reported if that fails", async () => {
+  const mirror = await startRegistry();
+  const endpoints = [endpoint(`http://${mirror.host}`, true), endpoint()];
+  const registry = open(undefined, endpoints);
+  expect(await registry.digestOf("1")).toBe(mirror.digest);
+  mirror.answer = () => ({ status: 429 });
+  await registry.manifest("1");
+  expect(mock.asked).toEqual(["GET /v2/app/manifests/1"]);
+  mock.answer = () => ({ status: 502 });
+  expect(open(undefined, endpoints).manifest("1")).rejects.toMatchObject({ host: mirror.host });
+  mirror.stop();
+});
+
+test("a HEAD request that is rejected or returns no digest resolves nothing", async () => {
+  for (const status of [200, 405]) {
+    mock.answer = () => ({ status });
+    expect(await open().digestOf("1")).toBeUndefined();
+  }
+});
+
 test("temporary errors are distinguished from permanent errors", async () => {
   for (const [status, code] of [
     [503, "unavailable"],
-    [429, "unavailable"],
+    [408, "unavailable"],
     [404, "failed-precondition"],
   ] as const) {
     mock.answer = () => ({ status, body: "why" });

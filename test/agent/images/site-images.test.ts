@@ -3,7 +3,7 @@ import { mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } from "node:
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createSiteImages, type SiteImages } from "../../../agent/images/site-images.ts";
-import type { SiteHost } from "../../../agent/images/site-layers.ts";
+import type { SiteHost } from "../../../agent/images/site-peers.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { makeCluster, makeNode } from "../../net/rpc/identities.ts";
@@ -158,6 +158,27 @@ test("after a registry error the pull is left to the engine, and the reason is l
   expect([...host.engine.images]).toEqual([]);
 });
 
+test.each(["/manifests/", "/blobs/"])(
+  "status 429 for %s pauses the requests of every host of the site",
+  async (limited) => {
+    const hosts = HOSTS.map((host) => start(host, HOSTS, 60_000));
+    // A complete pull shows that the hosts listen.
+    await Promise.all(hosts.map((host) => seed(host)));
+    for (const { engine, dir: own } of hosts) {
+      engine.layers.clear();
+      rmSync(own, { recursive: true, force: true });
+    }
+    registry.asked = [];
+    const response = { status: 429, headers: { "Retry-After": "600" } };
+    registry.answer = (path) => (path.includes(limited) ? response : undefined);
+    for (const host of [...hosts, ...hosts]) {
+      expect((await seed(host)).rateLimit).toStartWith(`registry rate limit: ${registry.host}`);
+    }
+    expect(registry.asked.filter((request) => request.includes(limited))).toHaveLength(1);
+    expect(registry.asked.at(-1)).toContain(limited);
+  },
+);
+
 test("an image that the engine has is not pulled, and leftover loopback names are removed", async () => {
   const [a] = HOSTS;
   if (!a) throw new Error("There are hosts");
@@ -167,6 +188,7 @@ test("an image that the engine has is not pulled, and leftover loopback names ar
   host.engine.images.add(own);
   await host.images.seed({ reference: own }, () => undefined);
   expect(host.engine.pulled).toEqual([]);
+  expect(registry.asked).toEqual([`HEAD /v2/app/manifests/${registry.digest}`]);
   await host.images.end();
   host.engine.images.add(left);
   const { engine } = host;

@@ -17,6 +17,16 @@ test("a slow pull is shown in the task's error, and keeps the status time", asyn
   expect(statusOf()).toMatchObject({ atMs: 7, err: "pulling image" });
 });
 
+test("a rate limit is shown at once, until the pull begins", async () => {
+  const limit = "registry rate limit: example.test responded with status 429";
+  const { notice, statusOf } = noticeOf({ state: "preparing", err: "pulling image" });
+  notice.end(limit);
+  expect(statusOf()?.err).toBe(limit);
+  notice.begin();
+  while (statusOf()?.err === limit) await Bun.sleep(1);
+  expect(statusOf()?.err).toBe("pulling image");
+});
+
 test("nothing is reported after the pull has finished, or over an existing warning", async () => {
   const come = noticeOf({ state: "preparing" });
   come.notice.begin();

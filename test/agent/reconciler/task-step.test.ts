@@ -3,6 +3,7 @@ import type { ObservedContainer } from "../../../agent/reconciler/observed.ts";
 import {
   type Attempt,
   PREPARE_WAIT_MS,
+  RATE_LIMIT_WAIT_MS,
   stepTask,
   type TaskRecord,
 } from "../../../agent/reconciler/task-step.ts";
@@ -95,6 +96,25 @@ describe("stepTask()", () => {
       {
         state: "preparing",
         attempt: anAttempt("prepare", { firstAtMs: NOW_MS - PREPARE_WAIT_MS }),
+      },
+      "report rejected | in preparing | no",
+    ],
+    [
+      "preparing, waits longer for a registry's rate limit",
+      {
+        state: "preparing",
+        attempt: anAttempt("prepare", { isRateLimited: true, firstAtMs: NOW_MS - PREPARE_WAIT_MS }),
+      },
+      "wait 400",
+    ],
+    [
+      "preparing, has waited long enough for a registry's rate limit",
+      {
+        state: "preparing",
+        attempt: anAttempt("prepare", {
+          isRateLimited: true,
+          firstAtMs: NOW_MS - RATE_LIMIT_WAIT_MS,
+        }),
       },
       "report rejected | in preparing | no",
     ],
