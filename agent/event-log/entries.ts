@@ -54,8 +54,7 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
   const changeTexts = Object.entries(attributes).flatMap(([key, value]) => {
     const attribute = /^(.*)\.new$/.exec(key)?.[1];
     if (attribute === undefined || attribute === "reachability") return [];
-    if (type === "service")
-      return attribute === "updatestate" ? [`update ${value.replaceAll("_", " ")}`] : [];
+    if (type === "service") return attribute === "updatestate" ? [updateStateText(value)] : [];
     if (attribute === "leader") return value === "true" ? ["became the leader"] : [];
     const old = attributes[`${attribute}.old`];
     return [`${attribute} ${old === undefined ? "" : `${old} → `}${value}`];
@@ -217,4 +216,8 @@ function valueText(value: unknown): string {
 function withoutOptions(key: string, value: unknown): unknown {
   const isOptions = key === "Options" && typeof value === "object" && value !== null;
   return isOptions ? Object.keys(value) : value;
+}
+
+function updateStateText(state: string): string {
+  return `update ${state === "updating" ? "started" : state.replaceAll("_", " ")}`;
 }

@@ -258,6 +258,7 @@ test("node, leader and update events get readable texts", () => {
   expect(text("service", { name: "web", "updatestate.new": "rollback_started" })).toBe(
     "update rollback started",
   );
+  expect(text("service", { name: "web", "updatestate.new": "updating" })).toBe("update started");
   expect(text("service", { name: "web", "image.new": "web:2" })).toBeUndefined();
   expect(text("stack", { name: "shop", revision: "4" })).toBe("revision 4");
 });
