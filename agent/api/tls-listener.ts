@@ -18,7 +18,7 @@ import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
 import type { Logger } from "../host/logger.ts";
 import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
 import { callerOfCertificate } from "./request/user-certificate.ts";
-import { createConnectionLimiter } from "./proxy/connection-limit.ts";
+import { type ClientLimits, createConnectionLimiter } from "./proxy/connection-limit.ts";
 import { createRoleEnforcer, type EnforcerDeps } from "./authz/enforce.ts";
 import { type ProxyUpstreams, serveClient } from "./proxy/connection.ts";
 import { certificateExpiryWarning } from "./authz/certificate-expiry.ts";
@@ -46,6 +46,7 @@ export type TlsListenerOptions = ApiListen & {
   /** Called with a message to log when a client is rejected or a certificate file is unusable. */
   onProblem?: (message: string) => void;
   reloadPeriodMs?: number;
+  clientLimits?: Partial<ClientLimits>;
 };
 export type TlsListener = {
   readonly port: number;
@@ -125,7 +126,7 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     options.onProblem?.(`Refused API client ${address}: ${reason}`);
   };
   const upstreamsFor = createRoleEnforcer(upstreams, requiredRole, options.limits);
-  const limiter = createConnectionLimiter();
+  const limiter = createConnectionLimiter(options.clientLimits);
   const sockets = new Set<TLSSocket>();
   const handshakes = new Map<TLSSocket, Timer>();
   const endHandshake = (socket: TLSSocket) => {
@@ -161,7 +162,7 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     socket.setKeepAlive(true, KEEP_ALIVE_MS);
     const certificate = certificateOf(socket);
     const caller = certificate && callerOfCertificate(certificate);
-    if (caller) serveClient(socket, upstreamsFor(caller), limiter);
+    if (caller) serveClient(socket, { ...upstreamsFor(caller), user: caller.name }, limiter);
     else socket.destroy();
   };
 

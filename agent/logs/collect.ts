@@ -52,6 +52,8 @@ export type LogRequest = {
   /** How many existing lines to return per task. */
   tail?: number;
   since?: string;
+  /** The API user, whose share of each node's log streams is limited. */
+  user?: string;
 };
 
 export type LogCollection = {
@@ -95,12 +97,12 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
   };
 
   const nodeLogs = (nodeId: string): NodeLogs => {
-    const { stdout, stderr, follow, details } = wish;
+    const { stdout, stderr, follow, details, user } = wish;
     return createNodeLogs({
       nodeId,
       link,
       resume,
-      wish: { stdout, stderr, follow, details },
+      wish: { stdout, stderr, follow, details, ...(user === undefined ? {} : { user }) },
       windowBytes: () => {
         const share = Math.floor(TOTAL_WINDOW_BYTES / Math.max(1, nodes.size));
         return Math.max(WINDOW_BYTES_MIN, Math.min(WINDOW_BYTES, share));

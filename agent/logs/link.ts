@@ -5,6 +5,7 @@
 import type { Socket } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
+import type { LogOpen } from "../../net/rpc/methods.ts";
 import { isNodeOffline } from "../streams/streams.ts";
 import { createRelayClient, noLeader, type RelayClientDeps } from "./legacy-relay.ts";
 import { requestLogs } from "./protocol.ts";
@@ -24,7 +25,7 @@ export type LogLink = {
 export type LogLinkDeps = RelayClientDeps & {
   /** Reads this node's own logs. */
   local: LogOpener;
-  openStream(nodeId: NodeId): Promise<Socket>;
+  openStream(nodeId: NodeId, user: string | undefined): Promise<Socket>;
 };
 
 /**
@@ -39,9 +40,9 @@ export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
     await Bun.sleep(LEADER_POLL_MS);
   }
   const relay = createRelayClient(deps);
-  const connect = async (nodeId: NodeId): Promise<LogOpener> => {
+  const connect = async ({ nodeId, user }: LogOpen): Promise<LogOpener> => {
     try {
-      const socket = await deps.openStream(nodeId);
+      const socket = await deps.openStream(nodeId, user);
       return (open, sink) => requestLogs(socket, open, sink);
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -57,7 +58,7 @@ export async function openLogLink(deps: LogLinkDeps): Promise<LogLink> {
     open: (open, sink) =>
       open.nodeId === deps.selfId
         ? deps.local(open, sink)
-        : deferredStream(connect(open.nodeId), open, sink),
+        : deferredStream(connect(open), open, sink),
     close: relay.close,
   };
 }

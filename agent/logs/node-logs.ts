@@ -45,7 +45,7 @@ export type NodeLogsOptions = {
   nodeId: string;
   link: LogLink;
   resume: Resume;
-  wish: Pick<LogOpen, "stdout" | "stderr" | "follow" | "details">;
+  wish: Pick<LogOpen, "stdout" | "stderr" | "follow" | "details" | "user">;
   /** Returns the flow control window: how many unread bytes the node may send. */
   windowBytes(): number;
   /** Returns whether the node is ready according to the cluster state. */

@@ -4,15 +4,17 @@
  *
  * Without `follow`, the logs of all tasks are merged by time. With `follow`, each line is sent when it is written.
  */
+import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import type { LogOpen, LogTask } from "../../net/rpc/methods.ts";
+import { createFairLimit } from "../host/fair-limit.ts";
 import { TASKS_PER_STREAM_MAX } from "./record.ts";
 import { createRecordWriter } from "./record-writer.ts";
 import { endedStream, type LogOpener, type LogSink, type LogStream } from "./stream.ts";
 import { createTaskReader } from "./task-reader.ts";
 
-/** The limit on concurrent log streams on this node, across all requests. */
-export const NODE_STREAMS_MAX = 64;
+/** The limit on concurrent log streams on this node, across all requests. One user gets at most half of them. */
+export const NODE_STREAMS_MAX = 128;
 /** The limit on concurrently followed containers in one stream. */
 const FOLLOWED_MAX = 512;
 
@@ -25,23 +27,21 @@ export function createLogSource(options: {
   streamsMax?: number;
 }): LogSource {
   const streamsMax = options.streamsMax ?? NODE_STREAMS_MAX;
-  let streamCount = 0;
+  const limit = createFairLimit(streamsMax, () => `log streams on node ${options.nodeId()}`);
   return {
     open: (open, sink) => {
       const nodeId = options.nodeId();
       if (open.nodeId !== nodeId) {
         return endedStream(sink, `the request for node ${open.nodeId} reached node ${nodeId}`);
       }
-      if (streamCount >= streamsMax) {
-        return endedStream(
-          sink,
-          `node ${nodeId} has reached its limit of ${streamsMax} log streams`,
-        );
+      let release: () => void;
+      try {
+        release = limit.acquire(open.user);
+      } catch (error) {
+        if (!(error instanceof ClusterError)) throw error;
+        return endedStream(sink, error.message);
       }
-      streamCount += 1;
-      return startStream(options.socketPath, open, sink, () => {
-        streamCount -= 1;
-      });
+      return startStream(options.socketPath, open, sink, release);
     },
   };
 }

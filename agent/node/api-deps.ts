@@ -85,7 +85,8 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
     writeEventLog: (entry) => managerOf(life.now.state)?.services.eventLog?.write(entry),
     readEventLog: async (span) =>
       (await requireManager()).parts.services.eventLog?.read(span) ?? [],
-    openLine: async (nodeId) => (await requireManager()).parts.streams.open(nodeId, "http"),
+    openLine: async (nodeId, user) =>
+      (await requireManager()).parts.streams.open(nodeId, "http", user),
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);
@@ -235,7 +236,7 @@ function logDeps(life: Lifecycle, host: NodeHost): LogDeps {
       return openLogLink({
         selfId: member.identity.nodeId,
         local: host.logSource.open,
-        openStream: (nodeId) => parts.streams.open(nodeId, "logs"),
+        openStream: (nodeId, user) => parts.streams.open(nodeId, "logs", user),
         relay: parts.services.logs,
         leader: () => {
           const { leaderId, members } = parts.manager.status();

@@ -14,38 +14,39 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/serving.ts";
 import { createStreamAcceptor, type StreamAcceptor } from "../../net/stream/acceptor.ts";
 import { DIAL_TIMEOUT_MS, dialStream } from "../../net/stream/dial.ts";
+import { createFairLimit, type FairLimit } from "../host/fair-limit.ts";
 import { type ManagerWatch, watchManager } from "./manager-watch.ts";
 
-/** The maximum number of streams per protocol on one manager, including streams that are still opening. */
-const STREAMS_MAX = 1_000;
+const RESOURCE = "connections from this manager to other nodes (exec, attach, logs, forward)";
 const OPEN_TIMEOUT_MS = 10_000;
 /** How often the manager checks whether the nodes of open streams are down. */
 const DOWN_CHECK_MS = 1_000;
 
 /**
- * The protocols that a stream can carry. `openingMax` limits how many streams can be opening at once. Further streams
- * are queued, and their wait counts towards `timeoutMs`.
+ * The protocols that a stream can carry. `streamsMax` limits a manager's streams, including those that are still
+ * opening, and one user gets at most half of them. `openingMax` limits how many streams can be opening at once. Further
+ * streams are queued, and their wait counts towards `timeoutMs`.
  */
 const PROTOCOLS = {
   /** Container and upgrade API calls (agent/api/remote). */
-  http: { timeoutMs: OPEN_TIMEOUT_MS, openingMax: STREAMS_MAX },
+  http: { timeoutMs: OPEN_TIMEOUT_MS, streamsMax: 2_000, openingMax: 1_000 },
   /**
    * Service logs (agent/logs). `openingMax` is low because one request can involve every node, and that many
    * simultaneous TLS handshakes would stall the manager. The timeout is short because the caller can fall back to
    * relaying through the leader.
    */
-  logs: { timeoutMs: 3_000, openingMax: 32 },
+  logs: { timeoutMs: 3_000, streamsMax: 2_000, openingMax: 32 },
 };
 export type StreamProtocol = keyof typeof PROTOCOLS;
 export type StreamRequest = RpcMethods["stream-open"]["params"];
 
 export type Streams = {
   /**
-   * Opens a stream to a node.
+   * Opens a stream to a node for an API user.
    * @throws {ClusterError} with code `unavailable`, `deadline` or `busy`, or with code `failed-precondition` if the
    * node's version is too old.
    */
-  open(nodeId: NodeId, protocol: StreamProtocol): Promise<TLSSocket>;
+  open(nodeId: NodeId, protocol: StreamProtocol, user?: string): Promise<TLSSocket>;
   accept: StreamAcceptor["accept"];
 };
 
@@ -62,20 +63,18 @@ export function createStreams(deps: {
   random: Random;
 }): Streams {
   const acceptor = createStreamAcceptor(deps.random);
-  const counts = new Map<StreamProtocol, number>();
+  const limits = new Map<StreamProtocol, FairLimit>();
   const limiters = new Map<StreamProtocol, Limiter>();
   const sockets = new Map<TLSSocket, NodeId>();
   let downCheck: Timer | undefined;
 
-  const count = (protocol: StreamProtocol, change: number) =>
-    counts.set(protocol, (counts.get(protocol) ?? 0) + change);
-  const track = (socket: TLSSocket, nodeId: NodeId, protocol: StreamProtocol) => {
+  const track = (socket: TLSSocket, nodeId: NodeId, release: () => void) => {
     sockets.set(socket, nodeId);
     downCheck ??= setInterval(() => {
       for (const [open, peerId] of sockets) if (deps.isDown(peerId)) open.destroy();
     }, DOWN_CHECK_MS);
     socket.on("close", () => {
-      count(protocol, -1);
+      release();
       sockets.delete(socket);
       if (sockets.size > 0) return;
       clearInterval(downCheck);
@@ -100,20 +99,17 @@ export function createStreams(deps: {
 
   return {
     accept: acceptor.accept,
-    open: async (nodeId, protocol) => {
-      if ((counts.get(protocol) ?? 0) >= STREAMS_MAX) {
-        throw new ClusterError(
-          "busy",
-          `this manager has reached its limit of ${STREAMS_MAX} connections to other nodes; close some (logs -f, exec, attach) or use another manager`,
-        );
-      }
-      count(protocol, 1);
+    open: async (nodeId, protocol, user) => {
+      const limit =
+        limits.get(protocol) ?? createFairLimit(PROTOCOLS[protocol].streamsMax, () => RESOURCE);
+      limits.set(protocol, limit);
+      const release = limit.acquire(user);
       try {
         const socket = await dialBack(nodeId, protocol);
-        track(socket, nodeId, protocol);
+        track(socket, nodeId, release);
         return socket;
       } catch (error) {
-        count(protocol, -1);
+        release();
         throw error;
       }
     },

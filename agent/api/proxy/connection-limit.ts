@@ -1,5 +1,6 @@
 /** Limits the number of concurrent clients of an API listener. */
 import type net from "node:net";
+import { createFairLimit } from "../../host/fair-limit.ts";
 
 export const CONNECTIONS_MAX = 4096;
 /** Timeout from the first to the last byte of a request's headers. Clients normally send them in one write. */
@@ -15,8 +16,14 @@ export type ConnectionLimiter = {
   headTimeoutMs: number;
   /** Registers a new client. Returns false if the limit is reached and no client is idle. */
   admit(client: net.Socket): boolean;
-  /** Records whether the client is between requests. */
-  setIdle(client: net.Socket, isIdle: boolean): void;
+  /** Records that the client is between requests. */
+  setIdle(client: net.Socket): void;
+  /**
+   * Records that the client has a request in flight, so that it cannot be disconnected for a new client. `user` is
+   * undefined if the listener does not limit users.
+   * @throws {ClusterError} with code `busy` if the user has too many requests in flight.
+   */
+  setBusy(client: net.Socket, user: string | undefined): void;
 };
 
 export function createConnectionLimiter(limits: Partial<ClientLimits> = {}): ConnectionLimiter {
@@ -24,6 +31,12 @@ export function createConnectionLimiter(limits: Partial<ClientLimits> = {}): Con
   const clients = new Set<net.Socket>();
   /** Idle clients, longest idle first. */
   const idle = new Set<net.Socket>();
+  const requests = createFairLimit(connectionsMax, () => "API requests in flight");
+  const releases = new Map<net.Socket, () => void>();
+  const endRequest = (client: net.Socket) => {
+    releases.get(client)?.();
+    releases.delete(client);
+  };
   return {
     headTimeoutMs,
     admit: (client) => {
@@ -31,6 +44,7 @@ export function createConnectionLimiter(limits: Partial<ClientLimits> = {}): Con
       client.on("close", () => {
         clients.delete(client);
         idle.delete(client);
+        endRequest(client);
       });
       if (clients.size <= connectionsMax) return true;
       const [oldest] = idle;
@@ -40,9 +54,14 @@ export function createConnectionLimiter(limits: Partial<ClientLimits> = {}): Con
       oldest.destroy();
       return true;
     },
-    setIdle: (client, isIdle) => {
+    setIdle: (client) => {
+      endRequest(client);
       idle.delete(client);
-      if (isIdle) idle.add(client);
+      idle.add(client);
+    },
+    setBusy: (client, user) => {
+      if (user !== undefined) releases.set(client, requests.acquire(user));
+      idle.delete(client);
     },
   };
 }

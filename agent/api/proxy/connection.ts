@@ -12,7 +12,7 @@
  *    without a body length. If the upstream rejects an Upgrade request, the connection remains usable for HTTP.
  */
 import type net from "node:net";
-import { reasonOf } from "../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import {
   type BodyScanner,
   createBodyScanner,
@@ -68,6 +68,8 @@ export type ProxyUpstreams = {
   engineSocket: string;
   /** Identifies the client. The proxy passes the result to shoal's own servers, which trust it. */
   callerOf?(client: net.Socket): Caller;
+  /** The user whose share of the listener's connections is limited. Absent on the Unix socket, whose users are admins. */
+  user?: string;
   /**
    * Chooses the upstream server for a request. If this hook is absent or returns undefined, request/paths.ts decides.
    *
@@ -180,7 +182,7 @@ class ClientConnection implements ServedClient {
       this.#upstreams.destroy();
       this.#exchange?.upstream.destroy();
     });
-    if (this.#limiter.admit(client)) this.#limiter.setIdle(client, true);
+    if (this.#limiter.admit(client)) this.#limiter.setIdle(client);
     else this.#reject(503, "Too many connections: all have requests in flight. Try again later");
   }
 
@@ -288,7 +290,13 @@ class ClientConnection implements ServedClient {
       this.#reject(400, "Cannot read the request: its headers are not valid HTTP/1.1");
       return;
     }
-    this.#limiter.setIdle(this.#client, false);
+    try {
+      this.#limiter.setBusy(this.#client, this.#options.user);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      this.#reject(503, error.message);
+      return;
+    }
     this.#upstreams.stopIdleTimer();
     this.#dispatch(head, request, 0);
   }
@@ -420,7 +428,7 @@ class ClientConnection implements ServedClient {
     if (!this.#exchange?.isRequestDone || !this.#exchange.isResponseDone) return;
     this.#exchange = undefined;
     this.#upstreams.startIdleTimer();
-    this.#limiter.setIdle(this.#client, true);
+    this.#limiter.setIdle(this.#client);
     if (this.#isRetiring) {
       this.#endClient();
       return;

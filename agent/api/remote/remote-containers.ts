@@ -6,8 +6,11 @@
  * a request to the local engine, so its result is cached for container IDs.
  */
 import type net from "node:net";
+import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { createEngine } from "../../engine/client.ts";
+import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
 import { createRecent } from "../../host/recent.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import {
@@ -35,6 +38,12 @@ const ID = /^[0-9a-f]{4,64}$/;
  */
 const SHORT_ID_LENGTH = 12;
 
+const localContainerSchema = z.object({
+  Id: z.string().optional(),
+  Config: z.object({ Labels: z.record(z.string(), z.string()).nullish() }).optional(),
+});
+type LocalContainer = z.output<typeof localContainerSchema>;
+
 /**
  * Returns the proxy hook that routes container requests and shoal upgrade requests from a manager to the right node.
  * The hook returns undefined for any other request.
@@ -52,24 +61,30 @@ export function createRemoteRouter(
    */
   const foundById = createRecent<FoundContainer>(CACHE_ENTRIES_MAX);
 
-  const isLocalContainer = async (ref: string): Promise<boolean> => {
+  /** Returns undefined if the local engine has no such container. */
+  const inspectLocally = async (ref: string): Promise<LocalContainer | undefined> => {
     try {
       const response = await engine.request(`/containers/${encodeURIComponent(ref)}/json`);
-      await response.arrayBuffer();
-      return response.status !== 404;
+      const text = await response.text();
+      if (response.status === 404) return undefined;
+      return localContainerSchema.safeParse(parseJson(text)).data ?? {};
     } catch (error) {
       // If the engine is down, no local container is usable.
-      if (error instanceof ClusterError) return false;
+      if (error instanceof ClusterError) return undefined;
       throw error;
     }
   };
 
-  const routeTo = (node: { id: string; label: string }, head: Uint8Array): Forwarding => ({
+  const routeTo = (
+    node: { id: string; label: string },
+    head: Uint8Array,
+    client: net.Socket,
+  ): Forwarding => ({
     upstream: `node ${node.id}`,
     head,
     open: async () => {
       try {
-        return await deps.openLine(node.id);
+        return await deps.openLine(node.id, nameOfClient(client));
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         throw new ClusterError(error.code, `Cannot reach ${node.label}: ${error.message}`);
@@ -88,11 +103,12 @@ export function createRemoteRouter(
     call: ContainerCall,
     target: string,
     head: Uint8Array,
+    client: net.Socket,
   ): Forwarding => {
     const rewritten = withTarget(head, targetOf({ ...call, ref: containerId }, target));
     if (nodeId === deps.localNode().nodeId) return routeLocally(call, containerId, rewritten);
     const node = { id: nodeId, label: `${name} on node ${nodeName}` };
-    const route = routeTo(node, rewritten);
+    const route = routeTo(node, rewritten, client);
     if (call.rest !== "/exec") return route;
     return {
       ...route,
@@ -112,14 +128,15 @@ export function createRemoteRouter(
       }
       const entry = audit({ call, ...request }, found);
       if (entry) deps.writeEventLog(entry);
-      return routeToContainer(found, call, target, head);
+      return routeToContainer(found, call, target, head, request.client);
     };
     const cached = foundById.get(ref);
     if (cached) return auditAndRoute(cached);
     const mayBeId = ID.test(ref);
     const byName = deps.logs.readLocal((view) => findByName(view, ref));
     if (!byName && !mayBeId) return routeLocally(call, ref, head);
-    if (await isLocalContainer(ref)) {
+    const local = await inspectLocally(ref);
+    if (local) {
       // Access to a task's container is audited even if the container is local.
       const { nodeId = "" } = deps.localNode();
       const isLongEnough = ref.length >= SHORT_ID_LENGTH;
@@ -129,7 +146,10 @@ export function createRemoteRouter(
         if (mayBeId) foundById.set(ref, localTask);
         return auditAndRoute(localTask);
       }
-      if (mayBeId) localIds.set(ref, true);
+      // Cache only references that keep their meaning. A name or a short prefix can match a task once this container is
+      // removed, and a task's container must be audited once its node has reported it.
+      const isTask = local.Config?.Labels?.[TASK_ID_LABEL] !== undefined;
+      if (isLongEnough && local.Id?.startsWith(ref) && !isTask) localIds.set(ref, true);
       return routeLocally(call, ref, head);
     }
     const finding = byName ?? deps.logs.readLocal((view) => findById(view, ref));
@@ -142,10 +162,15 @@ export function createRemoteRouter(
   };
 
   /** Routes an upgrade request to the given node, which may be this one. */
-  const routeUpgrade = (nodeId: string, target: string, head: Uint8Array): Forwarding => {
+  const routeUpgrade = (
+    nodeId: string,
+    target: string,
+    head: Uint8Array,
+    client: net.Socket,
+  ): Forwarding => {
     const rewritten = withTarget(head, target);
     if (nodeId === deps.localNode().nodeId) return { upstream: "inner", head: rewritten };
-    return routeTo({ id: nodeId, label: `node ${nodeId}` }, rewritten);
+    return routeTo({ id: nodeId, label: `node ${nodeId}` }, rewritten, client);
   };
 
   const logUpgradeEvent = (nodeId: string, client: net.Socket) => {
@@ -165,7 +190,7 @@ export function createRemoteRouter(
     const upgrade = parseNodeUpgradeRequest(target);
     if (upgrade && deps.localNode().isManager) {
       if (upgrade.isExchange) logUpgradeEvent(upgrade.nodeId, client);
-      return Promise.resolve(routeUpgrade(upgrade.nodeId, upgrade.target, head));
+      return Promise.resolve(routeUpgrade(upgrade.nodeId, upgrade.target, head, client));
     }
     const call = containerCall(method, target);
     if (!call || !deps.localNode().isManager) return undefined;
@@ -174,7 +199,7 @@ export function createRemoteRouter(
     if (localIds.get(call.ref)) return undefined;
     if (call.kind === "containers") return choose(request, target, head).catch(fallBackToEngine);
     const node = nodesOfExecs.get(call.ref);
-    return node && Promise.resolve(routeTo(node, head));
+    return node && Promise.resolve(routeTo(node, head, client));
   };
 }
 

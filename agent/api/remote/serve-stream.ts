@@ -16,8 +16,11 @@ import { createConnectionLimiter } from "../proxy/connection-limit.ts";
 import { type ProxyRejection, type Forwarding, serveClient } from "../proxy/connection.ts";
 import { splitVersion } from "../request/paths.ts";
 
-/** Maximum number of streams from all managers together. At the limit, an idle stream is closed to admit a new one. */
-const STREAMS_MAX = 1_000;
+/**
+ * Maximum number of streams from all managers together. At the limit, an idle stream is closed to admit a new one. It
+ * exceeds the share that one user can get on seven managers (../../streams/streams.ts).
+ */
+const STREAMS_MAX = 8_000;
 const FULL_ID = /^[0-9a-f]{64}$/;
 
 export function createForwardedRequestServer(options: {

@@ -8,6 +8,7 @@
 import type { ContentfulStatusCode } from "hono/utils/http-status";
 import { ClusterError } from "../../../core/errors.ts";
 import { type EngineStream, openEngineStream } from "../../engine/stream.ts";
+import { createFairLimit } from "../../host/fair-limit.ts";
 import type { ClusterEvent } from "../../manager/cluster-events.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
@@ -17,8 +18,8 @@ import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
 const ENGINE_TIMEOUT_MS = 20_000;
-/** Maximum concurrent event streams per manager. */
-export const EVENT_STREAMS_MAX = 256;
+/** Maximum concurrent event streams per manager. One user gets at most half of them. */
+export const EVENT_STREAMS_MAX = 512;
 /** Maximum events queued for a client. A slower client is disconnected, as the engine does. */
 const QUEUED_EVENTS_MAX = 10_000;
 /**
@@ -32,22 +33,17 @@ const LF = 0x0a;
 /** The character that begins each record of application/json-seq (RFC 7464), which newer clients ask for. */
 const RECORD_SEPARATOR = "\u001E";
 
-const openStreamsOf = perApp(() => ({ count: 0 }));
+const limitOf = perApp(() =>
+  createFairLimit(EVENT_STREAMS_MAX, () => "event streams on this manager"),
+);
 
 export const EVENT_ROUTES = [
   route({
     ...PROXY_ROUTES.listEvents,
     handler: async (c, context) => {
       const { deps } = context;
-      const open = openStreamsOf(context);
-      if (open.count >= EVENT_STREAMS_MAX) {
-        throw new ClusterError(
-          "busy",
-          `Too many event streams: ${open.count} are open and the limit is ${EVENT_STREAMS_MAX}. Try again later`,
-          { retry: "later" },
-        );
-      }
-      open.count += 1;
+      const caller = currentCaller();
+      const onEnd = limitOf(context).acquire(caller?.name);
       let engine: EngineStream;
       try {
         const accept = c.req.header("accept");
@@ -59,18 +55,14 @@ export const EVENT_ROUTES = [
           timeoutMs: ENGINE_TIMEOUT_MS,
         });
       } catch (error) {
-        open.count -= 1;
+        onEnd();
         throw error;
       }
-      const caller = currentCaller();
       if (caller && isLimited(caller) && engine.status === 200) {
         engine = visibleEngineEvents(deps, caller, engine);
       }
       const { contentType } = engine;
       const headers: Record<string, string> = contentType ? { "Content-Type": contentType } : {};
-      const onEnd = () => {
-        open.count -= 1;
-      };
       const isBeforeUntil = isBefore(c.req.query("until"), deps.nowMs());
       const isStream = engine.status === 200 && deps.localNode().isManager;
       const filters: Filters = (isStream && parseAnyFilters(c.req.query("filters"))) || new Map();

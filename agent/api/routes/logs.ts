@@ -5,22 +5,26 @@
 import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
+import { createFairLimit } from "../../host/fair-limit.ts";
 import { collectLogs, type LogCollection, type LogRequest } from "../../logs/collect.ts";
 import { renderItems, type RenderOptions } from "../../logs/render.ts";
 import type { ApiContext } from "./context.ts";
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { findScopedService, findScopedTask } from "../authz/stack-scope.ts";
+import { currentCaller } from "../request/caller.ts";
 import { splitVersion } from "../request/paths.ts";
 import { isOlder } from "../../engine/api-version.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
-/** Maximum concurrent log requests per manager. */
-export const LOG_REQUESTS_MAX = 64;
+/** Maximum concurrent log requests per manager. One user gets at most half of them. */
+export const LOG_REQUESTS_MAX = 128;
 /** The first API version that has a separate content type for multiplexed streams. */
 const MULTIPLEXED_SINCE = "1.42";
 
-const openRequestsOf = perApp(() => ({ count: 0 }));
+const limitOf = perApp(() =>
+  createFairLimit(LOG_REQUESTS_MAX, () => "log streams on this manager"),
+);
 
 export const LOG_ROUTES = [
   route({
@@ -58,33 +62,24 @@ async function streamLogs(
   options: LogOptions,
 ): Promise<Response> {
   const { deps } = context;
-  const open = openRequestsOf(context);
-  if (open.count >= LOG_REQUESTS_MAX) {
-    throw new ClusterError(
-      "busy",
-      `Too many log streams on this manager: ${open.count} are open and the limit is ${LOG_REQUESTS_MAX}. Try again later or use another manager`,
-      { retry: "later" },
-    );
-  }
   const isMultiplexed = !target.isTty && (await hasMultiplexedType(context, c.req.url));
-  open.count += 1;
+  const user = currentCaller()?.name;
+  const release = limitOf(context).acquire(user);
   let collection: LogCollection;
   try {
     const { timestamps: _, ...request } = options;
-    collection = await collectLogs(deps.logs, { ...request, kind, id: target.id });
+    collection = await collectLogs(deps.logs, {
+      ...request,
+      kind,
+      id: target.id,
+      ...(user === undefined ? {} : { user }),
+    });
   } catch (error) {
-    open.count -= 1;
+    release();
     throw error;
   }
   const format = { ...options, isTty: target.isTty };
-  const body = logBody(
-    collection,
-    format,
-    () => deps.nowMs(),
-    () => {
-      open.count -= 1;
-    },
-  );
+  const body = logBody(collection, format, () => deps.nowMs(), release);
   return c.body(body, 200, {
     "Content-Type": `application/vnd.docker.${isMultiplexed ? "multiplexed" : "raw"}-stream`,
   });
@@ -102,7 +97,8 @@ function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   );
 }
 
-export type LogOptions = Omit<LogRequest, "kind" | "id"> & Pick<RenderOptions, "timestamps">;
+export type LogOptions = Omit<LogRequest, "kind" | "id" | "user"> &
+  Pick<RenderOptions, "timestamps">;
 
 /**
  * Parses the query of a log request.

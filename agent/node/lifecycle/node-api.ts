@@ -201,7 +201,7 @@ export type ApiDeps = {
    * @throws {ClusterError} with code `failed-precondition` if that node's version is too old. Other failures have code
    * `unavailable`, `deadline` or `busy`.
    */
-  openLine(nodeId: string): Promise<Socket>;
+  openLine(nodeId: string, user: string): Promise<Socket>;
   /**
    * Subscribes to changes of the cluster state, and returns a function that unsubscribes. The handler is called without
    * an argument when the whole state has been replaced.

@@ -65,6 +65,7 @@ beforeAll(async () => {
   await makeCertificates(at("certs"), [
     { host: ["127.0.0.1"], client: "alice" },
     { host: ["127.0.0.1x"] },
+    { client: "carol" },
   ]);
   await makeCertificates(at("others"), [{ client: "mallory" }]);
   engine = net.createServer({ allowHalfOpen: true }, (socket) => {
@@ -95,6 +96,28 @@ afterAll(async () => {
 });
 
 describe("the API over TLS", () => {
+  test("does not let one user occupy all connections", async () => {
+    const files = filesOf("certs/server-127.0.0.1");
+    const small = await startTlsListener({
+      ...options(files),
+      clientLimits: { connectionsMax: 4 },
+    });
+    const attach = async (user: string) => {
+      const socket = dial(`certs/client-${user}`, small.port);
+      socket.on("error", () => undefined);
+      socket.write("POST /containers/a/attach HTTP/1.1\r\nHost: docker\r\nUpgrade: tcp\r\n\r\n");
+      return String(await once(socket, "data"));
+    };
+    try {
+      expect(await attach("alice")).toContain("101");
+      expect(await attach("alice")).toContain("101");
+      expect(await attach("alice")).toMatch(/^HTTP\/1.1 503 .*user \\"alice\\" has 2 open/s);
+      expect(await attach("carol")).toContain("101");
+    } finally {
+      await small.close();
+    }
+  });
+
   test("serves a client of its CA, including large responses", async () => {
     expect(await ask("certs/client-alice")).toEndWith("of the engine");
     const big = await ask("certs/client-alice", "/big");

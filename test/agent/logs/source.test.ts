@@ -198,12 +198,33 @@ describe("log streams", () => {
     const sink = { data: () => undefined, end: (end: LogEnd) => void ends.push(end) };
     opener(open, sink);
     await until(() => ends.length === 1);
-    expect(ends[0]?.reason).toBe("node n1 has reached its limit of 1 log streams");
+    expect(ends[0]?.reason).toBe(
+      "Too many log streams on node n1: all 1 are in use. Try again later",
+    );
     stream.close();
     await until(() => engine.openCount() === 0);
     opener(open, sink);
     await until(() => ends.length === 2);
     expect(ends[1]).toEqual({ taskCount: 1 });
+  });
+
+  test("of one user cannot fill a node", async () => {
+    engine.add("a", frames(1, 1), true);
+    const request = { tasks: [task("a")], follow: true, user: "ann" };
+    const { seen, opener } = start(request, { streamsMax: 2 });
+    await until(() => seen.records.length === 1);
+    const ends: LogEnd[] = [];
+    const records: Uint8Array[] = [];
+    const sink = {
+      data: (bytes: Uint8Array) => void records.push(bytes),
+      end: (end: LogEnd) => void ends.push(end),
+    };
+    opener({ ...OPEN, ...request }, sink);
+    await until(() => ends.length === 1);
+    expect(ends[0]?.reason).toStartWith('Too many log streams on node n1: user "ann" has 1 open');
+    opener({ ...OPEN, ...request, user: "bob" }, sink);
+    await until(() => records.some((bytes) => bytes.length > 0));
+    expect(ends).toHaveLength(1);
   });
 
   test("number their tasks in order, even if more tasks arrive together with the request", async () => {

@@ -79,6 +79,19 @@ test("a stream carries bytes both ways and supports half-close", async () => {
   expect((await answer) === said).toBe(true);
 });
 
+test("one user cannot occupy all of a manager's streams", async () => {
+  const leader = Promise.withResolvers<never>();
+  const { streams } = await serve(() => leader.promise);
+  const open = (user: string) => failureOf(streams.open("w1", "http", user));
+  const opening = Array.from({ length: 1_000 }, () => open("ann"));
+  expect((await open("ann")).message).toContain('user "ann" has 1000 open');
+  opening.push(open("bob"));
+  leader.reject(new ClusterError("unavailable", "no leader"));
+  const messages = (await Promise.all(opening)).map(({ message }) => message);
+  expect(new Set(messages)).toEqual(new Set(["no leader"]));
+  expect((await open("ann")).message).toBe("no leader");
+});
+
 /** Opens a stream from m1 to a node whose manager list the test can change. */
 async function openWatched(managerIds: string[]) {
   const node: { managerIds: string[] | undefined } = { managerIds };

@@ -23,6 +23,7 @@ const at = (name: string) => join(dir, name);
 const idOf = (letter: string) => letter.repeat(64);
 const EXEC = idOf("e");
 const servers: (Server | net.Server)[] = [];
+const localContainers = [idOf("a"), "mine", "web.2"];
 let lab: ApiLab;
 let front: { close(): Promise<void> };
 let program: net.Server;
@@ -55,7 +56,7 @@ async function startEngine(name: string, containers: string[]): Promise<void> {
 }
 
 beforeAll(async () => {
-  await startEngine("here", [idOf("a"), "mine", "web.2"]);
+  await startEngine("here", localContainers);
   await startEngine("there", [idOf("b"), idOf("c")]);
   lab = createLab();
   lab.ports.engineSocket = at("here.sock");
@@ -128,6 +129,16 @@ test("a request goes to the engine that has the container, in a version that it 
     "404 No such container: web.9: service web has",
   );
 });
+
+test.each(["cccc", "c".repeat(13)])(
+  "%s finds a task once the local container that it matched is removed",
+  async (ref) => {
+    localContainers.push(ref);
+    expect(await ask(`/containers/${ref}/json`)).toStartWith("here");
+    localContainers.pop();
+    expect(await ask(`/containers/${ref}/json`)).toStartWith("there");
+  },
+);
 
 test("exec requests go to the node where the exec was created", async () => {
   expect(await ask(`/exec/${EXEC}/json`)).toContain("here");
@@ -243,8 +254,8 @@ test("over TLS the certificate identifies the user, and a deployer can enter onl
 test("a client holds one remote connection, however many nodes it calls", async () => {
   const lines: net.Socket[] = [];
   const { openLine } = lab.ports;
-  lab.ports.openLine = async (nodeId) => {
-    const line = await openLine(nodeId);
+  lab.ports.openLine = async (nodeId, user) => {
+    const line = await openLine(nodeId, user);
     lines.push(line);
     return line;
   };

@@ -1,12 +1,15 @@
 import { describe, expect, test } from "bun:test";
 import type { ClusterEvent } from "../../../../agent/manager/cluster-events.ts";
+import { CALLER_HEADER } from "../../../../agent/api/request/caller.ts";
 import {
+  EVENT_STREAMS_MAX,
   matches,
   mergedBody,
   parseTime,
   renderEvent,
 } from "../../../../agent/api/routes/events.ts";
 import { until } from "../../logs/fake-engine.ts";
+import { createLab } from "../lab.ts";
 
 const event = (set: Partial<ClusterEvent> = {}): ClusterEvent => ({
   type: "service",
@@ -30,6 +33,23 @@ test("renderEvent() produces the same bytes as Swarm", () => {
       event({ action: "update", attributes, atMs: 1_795_331_589_926, nanoseconds: 913_221 }),
     ),
   ).toBe(`${wanted[1]}\n`);
+});
+
+test("one user cannot occupy all event streams", async () => {
+  const lab = createLab();
+  const open = async (name: string) => {
+    const headers = { [CALLER_HEADER]: JSON.stringify({ name, access: "all" }) };
+    return lab.app.request("/events", { headers });
+  };
+  // A stream keeps its slot until its response has been read.
+  const responses: Response[] = [];
+  while (responses.length < EVENT_STREAMS_MAX / 2) responses.push(await open("ann"));
+  expect(await (await open("ann")).text()).toContain("Too many event streams on this manager");
+  await responses.pop()?.body?.cancel();
+  responses.push(await open("ann"), await open("bob"));
+  expect(responses.filter(({ status }) => status === 503)).toEqual([]);
+  for (const { body } of responses) await body?.cancel();
+  await lab.engine.stop();
 });
 
 describe("matches()", () => {

@@ -1,5 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import { logOptions } from "../../../../agent/api/routes/logs.ts";
+import { CALLER_HEADER } from "../../../../agent/api/request/caller.ts";
+import { LOG_REQUESTS_MAX, logOptions } from "../../../../agent/api/routes/logs.ts";
 import { encodeRecords, recordBytes } from "../../../../agent/logs/record.ts";
 import type { LogSink } from "../../../../agent/logs/stream.ts";
 import { timeOf, until } from "../../logs/fake-engine.ts";
@@ -8,13 +9,16 @@ import { type ApiLab, createLab } from "../lab.ts";
 
 let lab: ApiLab;
 let sinks: LogSink[];
+let users: (string | undefined)[];
 let closedCount: number;
 beforeEach(() => {
   lab = createLab();
   sinks = [];
+  users = [];
   closedCount = 0;
   lab.ports.logs.link = async () => ({
-    open: (_open, sink) => {
+    open: (open, sink) => {
+      users.push(open.user);
       sinks.push(sink);
       return {
         more: () => undefined,
@@ -116,6 +120,33 @@ describe("GET /services/{id}/logs and /tasks/{id}/logs", () => {
     });
     lab.ports.failure = notManager();
     expect((await ask("/services/web/logs?stdout=1")).status).toBe(503);
+  });
+
+  test("one user cannot occupy all log streams, even with simultaneous requests", async () => {
+    await withTask();
+    const follow = async (name: string) => {
+      const headers = { [CALLER_HEADER]: JSON.stringify({ name, access: "look" }) };
+      return lab.app.request("/services/web/logs?stdout=1&follow=1", { headers });
+    };
+    const responses = await Promise.all(
+      Array.from({ length: LOG_REQUESTS_MAX }, () => follow("ann")),
+    );
+    const open = responses.filter(({ ok }) => ok);
+    expect(open).toHaveLength(64);
+    const rejected = await follow("ann");
+    expect([rejected.status, await rejected.json()]).toEqual([
+      503,
+      {
+        message:
+          'Too many log streams on this manager: user "ann" has 64 open, and the remaining 64 of 128 are reserved for other users. Close some and try again',
+      },
+    ]);
+    await open.pop()?.body?.cancel();
+    open.push(await follow("ann"), await follow("bob"));
+    expect(open.filter(({ ok }) => !ok)).toEqual([]);
+    // The node applies its own limit to the same user.
+    await until(() => users.includes("bob"));
+    for (const { body } of open) await body?.cancel();
   });
 
   test("stops collecting on the nodes when the client disconnects", async () => {
