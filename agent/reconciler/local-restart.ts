@@ -30,6 +30,8 @@ export type LocalRestarts = {
    * managers.
    */
   runAtMs?: UnixMs;
+  /** Set if the task had reached the state `running` before a restart. */
+  wasRunning?: true;
 };
 
 /** The maximum number of restart times kept per task. */
@@ -84,6 +86,9 @@ export function planLocalRestart(
   } = record;
   const { isUnhealthy: _, overAtMs: __, hasEndedWithHost = false, ...rest } = kept;
   const { err, message: ___, isOomKilled: _isOomKilled, isInterrupted, ...facts } = status;
+  // A failed status keeps the message of the state in which the task failed.
+  const wasRunning =
+    record.again?.wasRunning ?? (status.state === "complete" || status.message === "started");
   const hasRun = container?.state === "exited";
   return {
     record: {
@@ -95,6 +100,7 @@ export function planLocalRestart(
           ...(isRun || hasEndedWithHost || isInterrupted ? [] : [nowMs]),
         ].slice(-STARTS_MAX),
         ...(begunAtMs === undefined ? {} : { runAtMs: begunAtMs }),
+        ...(wasRunning ? { wasRunning } : {}),
       },
       status: {
         ...facts,
@@ -160,11 +166,18 @@ function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixM
 }
 
 /**
- * Returns the status to send to the managers. A disconnected node may have started a cron job's next run by itself. The
- * task is then reported as complete, because the run that the managers scheduled has finished.
+ * Returns the status to send to the managers, which reject a status that moves backwards.
+ * - A task that is starting again is reported as running with `hasExited`. Otherwise the managers would keep its old
+ *   status, and send it traffic before it is ready.
+ * - If this node has started a cron job's next run, the task is reported as complete, because the run that the managers
+ *   scheduled has finished.
  */
 export function reportedStatus({ status, again }: TaskRecord): TaskStatus {
-  if (again?.runAtMs === undefined || isTaskDead(status.state)) return status;
+  if (again === undefined || isTaskDead(status.state)) return status;
+  if (again.runAtMs === undefined) {
+    const isStartingAgain = again.wasRunning && status.state !== "running";
+    return isStartingAgain ? { ...status, state: "running", hasExited: true } : status;
+  }
   return { ...status, state: "complete", message: "finished; the next run has started" };
 }
 

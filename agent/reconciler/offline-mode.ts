@@ -4,6 +4,7 @@
  * connection after a boot.
  */
 import type { UnixMs } from "../../core/ids.ts";
+import { HANDOVER_MS } from "../../net/endpoints/serving.ts";
 
 const OFFLINE_AFTER_MS = 5_000;
 
@@ -14,6 +15,8 @@ export type OfflineMode = {
   fromMs(): UnixMs | undefined;
   /** Returns the time at which contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
+  /** Returns true for a short time after offline mode has ended, in which other nodes may still be disconnected. */
+  isHandingOver(): boolean;
   managerReached(): void;
   /** Records the loss of contact. Returns true if a manager was reachable until now. */
   managersLost(): boolean;
@@ -24,6 +27,7 @@ export type OfflineMode = {
  */
 export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
   let lostAtMs: UnixMs | undefined = nowMs();
+  let endedAtMs = Number.NEGATIVE_INFINITY;
   const since = () => {
     // If the clock was set back, count from now instead of waiting for the old time.
     if (lostAtMs !== undefined) lostAtMs = Math.min(lostAtMs, nowMs());
@@ -35,7 +39,9 @@ export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
       const lostMs = since();
       return lostMs === undefined ? undefined : lostMs + OFFLINE_AFTER_MS;
     },
+    isHandingOver: () => lostAtMs === undefined && Math.abs(nowMs() - endedAtMs) < HANDOVER_MS,
     managerReached: () => {
+      if (lostAtMs !== undefined && nowMs() >= lostAtMs + OFFLINE_AFTER_MS) endedAtMs = nowMs();
       lostAtMs = undefined;
     },
     managersLost: () => {

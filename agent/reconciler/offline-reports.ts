@@ -10,14 +10,23 @@ import type { ReconcilerOutput } from "./protocol.ts";
 import { awaitedServices } from "./start-order.ts";
 import type { TaskRecords } from "./task-records.ts";
 
+/** The time that disconnected nodes get to remove a task from their load balancers before the task is stopped. */
+const PEER_WITHDRAWAL_MS = 1_000;
+
 export type OfflineReports = {
   /**
-   * In offline mode, publishes the list of local tasks that can receive traffic, if the list has changed.
+   * In offline mode and shortly after it, publishes the list of local tasks that can receive traffic, if the
+   * list has changed.
    *
    * Offline mode starts some time after the managers become unreachable. During that delay, this method returns the
    * start time. Otherwise it returns undefined.
    */
   publishServing(): UnixMs | undefined;
+  /**
+   * Returns the time until which a task must keep running because `publishServing` has only just withdrawn it, or
+   * undefined if it may be stopped. The managers' own withdrawal does not reach nodes that are still disconnected.
+   */
+  stopHeldUntilMs(taskId: string): UnixMs | undefined;
   /**
    * After a reboot, local tasks wait for the services they depend on. This method publishes the names of those services
    * if the list has changed.
@@ -43,13 +52,16 @@ export function createOfflineReports(deps: {
   let lastServing: string | undefined;
   let lastAwaited = "";
   let isWithdrawn = false;
+  /** For each task that was published as serving, the time of its withdrawal, if any. */
+  const published = new Map<string, UnixMs | undefined>();
   return {
     withdrawAll: () => {
       isWithdrawn = true;
     },
     publishServing: () => {
       const fromMs = alone.fromMs();
-      if (fromMs === undefined || nowMs() < fromMs) {
+      if (fromMs === undefined ? !alone.isHandingOver() : nowMs() < fromMs) {
+        published.clear();
         lastServing = undefined;
         return fromMs;
       }
@@ -67,7 +79,15 @@ export function createOfflineReports(deps: {
       const awaiting = awaitingIds.length > 0 ? { awaitingIds } : {};
       if (text !== lastServing) output({ type: "serving", taskIds, ...awaiting });
       lastServing = text;
+      for (const [id, atMs] of published) published.set(id, atMs ?? nowMs());
+      for (const id of taskIds) published.set(id, undefined);
       return undefined;
+    },
+    stopHeldUntilMs: (taskId) => {
+      const withdrawnAtMs = published.get(taskId);
+      if (withdrawnAtMs === undefined || !alone.isHandingOver()) return undefined;
+      const isHeld = Math.abs(nowMs() - withdrawnAtMs) < PEER_WITHDRAWAL_MS;
+      return isHeld ? withdrawnAtMs + PEER_WITHDRAWAL_MS : undefined;
     },
     publishAwaited: () => {
       const serviceNames = awaitedServices({ tasks: set.now().tasks, records: records.all });

@@ -113,14 +113,20 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const plan = reportAll(input);
     processes.track(containers);
     records.allObserved();
-    for (const step of plan.steps) if (!isRecordStep(step)) begin(step);
     const aloneAtMs = offline.publishServing();
+    const heldUntilMs = plan.steps.map((step) => {
+      const untilMs = step.type === "stop" ? offline.stopHeldUntilMs(step.taskId) : undefined;
+      if (untilMs === undefined && !isRecordStep(step)) begin(step);
+      return untilMs;
+    });
     if (noteHostEnds && alone.lostAtMs() !== undefined) offline.publishAwaited();
     const wakesAtMs = changeNetworks({ ...input, busyTaskIds: untouchable() }, clusterId);
     networks.notifyMesh(seen);
     const left = [seen.containers, seen.networks, records.all, unansweredTaskIds];
     if (left.every(({ size }) => size === 0)) inputs.onWiped?.();
-    const times = [plan.wakeAtMs, aloneAtMs, ...wakesAtMs].filter((ms) => ms !== undefined);
+    const times = [plan.wakeAtMs, aloneAtMs, ...heldUntilMs, ...wakesAtMs].filter(
+      (ms) => ms !== undefined,
+    );
     return times.length > 0 ? Math.min(...times) : undefined;
   };
 

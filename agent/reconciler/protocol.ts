@@ -87,8 +87,8 @@ export type ReconcilerOutput =
       areAll: boolean;
     }
   /**
-   * Lists the local tasks that can receive traffic. Sent only while no manager is reachable: once at first, then after
-   * each change.
+   * Lists the local tasks that can receive traffic. Sent in offline mode and shortly after it: once at first, then
+   * after each change.
    */
   | {
       type: "serving";

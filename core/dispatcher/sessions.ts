@@ -7,8 +7,8 @@
  * 3. A node without a session counts as unreachable after the same time (absence.ts decides its status). A node that
  *    has not contacted this leader yet gets a longer grace period. A manager that Raft cannot reach gets no such grace
  *    period, because it is most likely the former leader.
- * 4. A node that was marked down becomes ready once it has reported all of its tasks, or after TASK_REPORT_TIMEOUT_MS.
- *    Until then the status of its tasks is stale, and must not cause their replacements to be stopped.
+ * 4. A down or disconnected node becomes ready once it has reported all of its tasks, or after TASK_REPORT_TIMEOUT_MS.
+ *    Until then the status of its tasks is stale, and must not attract traffic or stop their replacements.
  * 5. A node that leaves the cluster is marked down while its session is open. The session is then closed.
  * 6. Times are monotonic milliseconds. If the caller stalls, it must call `extendTimeoutsAfterStall`.
  *
@@ -405,14 +405,15 @@ export function planNodeStatus(
 }
 
 /**
- * Reports whether the node is marked down but still has tasks that are not known to be dead. Those tasks may have been
- * replaced in the meantime.
+ * Reports whether the node is down or disconnected, but still has tasks that are not known to be dead. Those tasks may
+ * have exited or been replaced in the meantime.
  */
 function isReturning(view: ClusterView, node: NodeObject, session: SessionInfo): boolean {
   const mayRun = (task: Task) => !isTaskDead(task.status.state);
   // The only manager of a cluster is not marked down while it reboots.
   const hasBooted = shutdownPhaseOf(node) !== undefined && shutdownPhaseOf(session) === undefined;
-  return (node.status.state === "down" || hasBooted) && view.tasksByNode(node.id).some(mayRun);
+  const wasLost = node.status.state === "down" || node.status.state === "disconnected";
+  return (wasLost || hasBooted) && view.tasksByNode(node.id).some(mayRun);
 }
 
 type SessionFields = Pick<

@@ -161,7 +161,7 @@ export type TaskStatus = {
   container?: { id: string; pid: number; exitCode: number };
   /**
    * True if the task is still in the state `running`, but its process has exited and the Docker Engine has not reported
-   * the exit status yet. The task gets no traffic.
+   * the exit status yet, or its node has restarted it and it is not ready yet. The task gets no traffic.
    */
   hasExited?: boolean;
   /** True if the task failed and the kernel's OOM killer had killed a process in its container. */

@@ -1,11 +1,23 @@
 /**
- * Tracks task readiness while no manager is reachable. Nodes then report their ready tasks directly to each other. A
- * report overrides the readiness last sent by the managers. The override ends when the managers update that task, or
- * when this node reconnects to them.
+ * Tracks task readiness while no manager is reachable, and hands it back to the managers afterwards.
+ *
+ * While disconnected, nodes report their ready tasks directly to each other, and a report overrides the readiness last
+ * sent by the managers.
+ *
+ * The first update after a reconnect is outdated. It lists the tasks of every node that the managers lost, including
+ * this one, as not ready, and it may list tasks that have exited as ready. Applying it as it is would empty the load
+ * balancers until each node has reconnected and reported its tasks. So where that update contradicts this node, the
+ * override stays until the managers change the task's readiness, stop or remove the task, or HANDOVER_MS has passed.
  */
 import type { AssignmentItem, EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../core/ids.ts";
 import type { AssignmentsChange, MeshTable } from "./table.ts";
+
+/**
+ * How long after a reconnect nodes keep exchanging and applying reports. The other nodes of a site normally reconnect
+ * within a few seconds.
+ */
+export const HANDOVER_MS = 30_000;
 
 /**
  * One node's report of its tasks' readiness. `taskIds` lists the node's ready tasks, or is `"silent"` if the node is
@@ -27,11 +39,13 @@ export type ReadinessOverrides = {
    * table.
    */
   record(table: MeshTable, word: ReadinessReport): AssignmentItem[];
+  /** Records the loss of the connection to the managers. A new store starts in this state. */
+  managersLost(): void;
   /**
-   * Handles an update from the managers. For the tasks in the update, discards the readiness that nodes reported
-   * directly.
+   * Takes an update from the managers that is not in `table` yet, and returns a copy with the remaining overrides
+   * applied.
    */
-  onAssignments(change: AssignmentsChange): void;
+  correct<T extends AssignmentsChange>(table: MeshTable, change: T): T;
   /**
    * Drops all task readiness that nodes have reported directly. Returns the endpoint table updates that revert each
    * task to the readiness that the managers last sent.
@@ -39,74 +53,124 @@ export type ReadinessOverrides = {
   clear(): AssignmentItem[];
 };
 
+/** What this node knows about a task without the managers. */
+type Override = {
+  /** The entry that the managers last sent. */
+  told: EndpointEntry;
+  isReady: boolean;
+  isAwaitingPorts: boolean;
+  /** True if the readiness is only the last known value, because there is no current report from the task's node. */
+  isUnconfirmed: boolean;
+};
+
 /** Creates an empty store for task readiness reports that come directly from other nodes. */
 export function createReadinessOverrides(): ReadinessOverrides {
-  /** The managers' original entries for the task endpoints whose readiness is overridden, by endpoint key. */
-  const managers = new Map<string, EndpointEntry>();
-  /**
-   * Each node's latest report of its tasks, and whether the node is unreachable (`isSilent`). A node's entry is removed
-   * when the managers send an update for one of its tasks.
-   */
-  const words = new Map<
-    NodeId,
-    { serving?: ReadonlySet<string>; awaiting?: ReadonlySet<string>; isSilent: boolean }
-  >();
+  /** The overrides, by endpoint key. */
+  const overrides = new Map<string, Override>();
+  let isConnected = false;
+  /** False while the table is the one loaded from disk, which may list tasks that a reboot has stopped. */
+  let wasConnected = false;
+
+  /** Presumes that tasks are still ready if the managers have only lost contact with their nodes. */
+  const presumeReady = (table: MeshTable, told: ReadonlyMap<string, EndpointEntry>) => {
+    for (const [key, entry] of told) {
+      const known = table.endpoints.get(key);
+      if (entry.isReady || entry.serviceId === "" || !known?.isReady || overrides.has(key))
+        continue;
+      const isUnconfirmed = !wasConnected || entry.nodeId !== table.settings?.nodeId;
+      overrides.set(key, { told: entry, isReady: true, isAwaitingPorts: false, isUnconfirmed });
+    }
+  };
+
   return {
     record: (table, { nodeId, taskIds, awaitingIds }) => {
-      if (taskIds === "silent") words.set(nodeId, { ...words.get(nodeId), isSilent: true });
-      else
-        words.set(nodeId, {
-          serving: new Set(taskIds),
-          awaiting: new Set(awaitingIds),
-          isSilent: false,
-        });
-      const found: { key: string; endpoint: EndpointEntry; isReady: boolean }[] = [];
-      /** The services that have a ready task on a reachable node. */
-      const served = new Set<string>();
+      const serving = taskIds === "silent" ? undefined : new Set(taskIds);
       for (const [key, endpoint] of table.endpoints) {
-        const { serviceId, taskId } = endpoint;
-        if (serviceId === "") continue;
-        const word = words.get(endpoint.nodeId);
-        const told = (managers.get(key) ?? endpoint).isReady;
-        const isReady = word?.serving?.has(taskId) ?? told;
-        if (word) found.push({ key, endpoint, isReady });
-        if (isReady && !word?.isSilent) served.add(serviceId);
+        if (endpoint.nodeId !== nodeId || endpoint.serviceId === "") continue;
+        const before = overrides.get(key);
+        if (isConnected && !before) continue;
+        overrides.set(key, {
+          told: before?.told ?? endpoint,
+          isReady: serving?.has(endpoint.taskId) ?? (before ?? endpoint).isReady,
+          isAwaitingPorts: awaitingIds?.includes(endpoint.taskId) ?? false,
+          isUnconfirmed: serving === undefined,
+        });
       }
-      const put: AssignmentItem[] = [];
-      for (const { key, endpoint, isReady } of found) {
-        const { isSilent, awaiting } = words.get(endpoint.nodeId) ?? {};
-        // Keep using an unreachable node's tasks unless the service has ready tasks on a reachable node. The node may
-        // in fact be healthy, because a firewall may be blocking only the health checks between nodes.
-        const mayServe = isReady && !(isSilent && served.has(endpoint.serviceId));
-        const { isAwaitingPorts: wasAwaiting = false, ...rest } = endpoint;
-        const isAwaiting = !isSilent && awaiting?.has(endpoint.taskId) === true;
-        if (mayServe === endpoint.isReady && isAwaiting === wasAwaiting) continue;
-        if (!managers.has(key)) managers.set(key, endpoint);
-        const body: EndpointEntry = {
-          ...rest,
-          isReady: mayServe,
-          ...(isAwaiting ? { isAwaitingPorts: true } : {}),
-        };
-        put.push({ key, kind: "endpoint", body });
-      }
-      return put;
+      return itemsOf(overridden(table.endpoints, overrides)).filter(({ key, body }) => {
+        const known = table.endpoints.get(key);
+        return body.isReady !== known?.isReady || body.isAwaitingPorts !== known.isAwaitingPorts;
+      });
     },
-    onAssignments: ({ isComplete, put, removed }) => {
-      if (isComplete) {
-        managers.clear();
-        words.clear();
+    managersLost: () => {
+      isConnected = false;
+    },
+    correct: (table, change) => {
+      const isFirst = !isConnected;
+      if (!isFirst && overrides.size === 0) return change;
+      const sent = new Map<string, EndpointEntry>();
+      for (const { key, kind, body } of change.put) if (kind === "endpoint") sent.set(key, body);
+      if (isFirst) presumeReady(table, sent);
+      isConnected = true;
+      wasConnected = true;
+      if (overrides.size === 0) return change;
+
+      const endpoints = new Map(change.isComplete ? sent : [...table.endpoints, ...sent]);
+      for (const key of change.removed) if (!sent.has(key)) endpoints.delete(key);
+      const corrected = new Map<string, EndpointEntry>();
+      for (const [key, override] of overrides) {
+        const told = sent.get(key) ?? override.told;
+        const isSettled = isFirst
+          ? !contradicts(override, told)
+          : told.isReady !== override.told.isReady;
+        override.told = told;
+        if (endpoints.has(key) && !isSettled && !told.isOutOfSlot) continue;
+        overrides.delete(key);
+        if (!endpoints.has(key)) continue;
+        endpoints.set(key, told);
+        corrected.set(key, told);
       }
-      for (const item of put) {
-        managers.delete(item.key);
-        if (item.kind === "endpoint") words.delete(item.body.nodeId);
-      }
-      for (const key of removed) managers.delete(key);
+      for (const [key, body] of overridden(endpoints, overrides)) corrected.set(key, body);
+      const others = change.put.filter(({ key }) => !corrected.has(key));
+      return { ...change, put: [...others, ...itemsOf(corrected)] };
     },
     clear: () => {
-      const put = [...managers].map(([key, body]) => ({ key, kind: "endpoint" as const, body }));
-      managers.clear();
-      words.clear();
+      const put = itemsOf(new Map([...overrides].map(([key, { told }]) => [key, told])));
+      overrides.clear();
       return put;
     },
   };
+}
+
+function contradicts({ isReady, isUnconfirmed }: Override, told: EndpointEntry): boolean {
+  return told.isReady ? !isReady && !isUnconfirmed : isReady;
+}
+
+/** Returns the entries of the overridden endpoints, by key. */
+function overridden(
+  endpoints: ReadonlyMap<string, EndpointEntry>,
+  overrides: ReadonlyMap<string, Override>,
+): Map<string, EndpointEntry> {
+  /** The services that have a task that is known to be ready. */
+  const served = new Set<string>();
+  for (const [key, endpoint] of endpoints) {
+    const override = overrides.get(key);
+    const isServing = override ? override.isReady && !override.isUnconfirmed : endpoint.isReady;
+    if (isServing) served.add(endpoint.serviceId);
+  }
+  const entries = new Map<string, EndpointEntry>();
+  for (const [key, { told, isReady, isAwaitingPorts, isUnconfirmed }] of overrides) {
+    const { isAwaitingPorts: _, ...rest } = told;
+    entries.set(key, {
+      ...rest,
+      // Keep using an unconfirmed task unless the service has another. Its node may be healthy, for example if a
+      // firewall blocks only the health reports.
+      isReady: isReady && !(isUnconfirmed && served.has(told.serviceId)),
+      ...(isAwaitingPorts ? { isAwaitingPorts } : {}),
+    });
+  }
+  return entries;
+}
+
+function itemsOf(entries: ReadonlyMap<string, EndpointEntry>) {
+  return [...entries].map(([key, body]) => ({ key, kind: "endpoint" as const, body }));
 }

@@ -96,11 +96,8 @@ export type Mesh = {
   ): void;
   /** Records a new address that a node reports for itself. */
   moved(move: AddressChange): void;
-  /**
-   * Signals that the managers are reachable again. Their data then overrides the task readiness and addresses that
-   * peers reported directly.
-   */
-  managersBack(): void;
+  /** Signals that the connection to the managers has closed. */
+  managersLost(): void;
   networksPresent(networkIds: string[]): void;
   status(): MeshStatus;
   /**
@@ -218,7 +215,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     },
     serving: offline.serving,
     moved: offline.moved,
-    managersBack: offline.managersBack,
+    managersLost: offline.managersLost,
     networksPresent: (networkIds) => {
       reconciler.setPresentNetworks(networkIds);
       rounds.change();

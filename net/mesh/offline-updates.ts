@@ -4,7 +4,11 @@
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { createAddressOverrides, type AddressChange } from "../endpoints/moves.ts";
-import { createReadinessOverrides, type ReadinessReport } from "../endpoints/serving.ts";
+import {
+  createReadinessOverrides,
+  HANDOVER_MS,
+  type ReadinessReport,
+} from "../endpoints/serving.ts";
 import type { AssignmentsChange, MeshTable } from "../endpoints/table.ts";
 
 /**
@@ -24,16 +28,19 @@ export function createOfflineUpdates(
 ) {
   const readyTasks = createReadinessOverrides();
   const moves = createAddressOverrides();
-  let movesTimer: Timer | undefined;
+  let isConnected = false;
   let isOffline = false;
+  let handoverTimers: Timer[] = [];
 
   // Going offline or online triggers a reconciliation, because the firewall accepts peer discovery packets only while
   // no manager is reachable (kernel/firewall.ts).
   const setOffline = (next: boolean) => {
-    clearTimeout(movesTimer);
     if (isOffline === next) return;
     isOffline = next;
     scheduleRound();
+  };
+  const stop = () => {
+    for (const timer of handoverTimers) clearTimeout(timer);
   };
   const putItems = (put: AssignmentItem[]) => {
     if (put.length > 0 && updateTable({ isComplete: false, put, removed: [] })) scheduleRound();
@@ -42,35 +49,37 @@ export function createOfflineUpdates(
   return {
     isOffline: () => isOffline,
     /**
-     * Processes an update from the managers and returns a corrected copy. If a peer has directly reported a newer
-     * address, that address replaces the outdated one.
+     * Processes an update from the managers and returns a corrected copy, in which directly reported addresses and task
+     * readiness replace outdated values.
      */
     fromManagers: <Change extends AssignmentsChange>(given: Change): Change => {
-      const change = moves.correct(given);
-      readyTasks.onAssignments(change);
-      return change;
+      if (!isConnected) {
+        isConnected = true;
+        setOffline(false);
+        handoverTimers = [
+          setTimeout(() => putItems(readyTasks.clear()), HANDOVER_MS),
+          setTimeout(() => putItems(moves.clear(table, table.settings?.nodeId)), MOVES_GRACE_MS),
+        ];
+      }
+      return readyTasks.correct(table, moves.correct(given));
     },
     serving: (
       nodeId: string | undefined,
       taskIds: ReadinessReport["taskIds"],
       awaitingIds: readonly string[] = [],
     ) => {
-      // An undefined `nodeId` means a report about this node's own tasks, which is sent only while no manager is
-      // reachable.
-      if (nodeId === undefined) setOffline(true);
+      // An undefined `nodeId` means a report about this node's own tasks. The first one marks the start of offline mode.
+      if (nodeId === undefined && !isConnected) setOffline(true);
       const reporterId = nodeId ?? table.settings?.nodeId;
       if (reporterId === undefined) return;
       putItems(readyTasks.record(table, { nodeId: reporterId, taskIds, awaitingIds }));
     },
     moved: (move: AddressChange) => putItems(moves.record(table, move)),
-    managersBack: () => {
-      setOffline(false);
-      putItems(readyTasks.clear());
-      movesTimer = setTimeout(
-        () => putItems(moves.clear(table, table.settings?.nodeId)),
-        MOVES_GRACE_MS,
-      );
+    managersLost: () => {
+      isConnected = false;
+      readyTasks.managersLost();
+      stop();
     },
-    stop: () => clearTimeout(movesTimer),
+    stop,
   };
 }

@@ -42,11 +42,8 @@ export type MeshInput =
   | ({ type: "serving"; nodeId?: string } & Omit<ReadinessReport, "nodeId">)
   /** Notification that a node reports a different underlay address than the managers have. */
   | ({ type: "moved" } & AddressChange)
-  /**
-   * A notification that the managers are reachable again and have sent their updates. Their data now takes precedence
-   * over the reports that peers sent directly.
-   */
-  | { type: "managers-back" }
+  /** Notification that the connection to the managers has closed. The next `assignments` message ends that state. */
+  | { type: "managers-lost" }
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
   /**

@@ -46,8 +46,8 @@ export function startMeshWorker(): void {
         return ifRunning((mesh) => mesh.serving(input.nodeId, input.taskIds, input.awaitingIds));
       case "moved":
         return ifRunning((mesh) => mesh.moved(input));
-      case "managers-back":
-        return ifRunning((mesh) => mesh.managersBack());
+      case "managers-lost":
+        return ifRunning((mesh) => mesh.managersLost());
       case "networks-present":
         return ifRunning((mesh) => mesh.networksPresent(input.networkIds));
       case "status": {

@@ -1,10 +1,12 @@
 /**
  * Offline mode: while no manager is reachable, nodes exchange task health directly with each other. This file connects
- * that code (`../offline/`) to the reconciler and mesh threads, and turns it on and off.
+ * that code (`../offline/`) to the reconciler and mesh threads, and turns it on and off. The exchange continues for
+ * HANDOVER_MS after a reconnect, because the other nodes may still be disconnected and depend on it.
  */
 import { join } from "node:path";
 import type { UnixMs } from "../../../core/ids.ts";
 import { crash } from "../../../core/threads/crash.ts";
+import { HANDOVER_MS } from "../../../net/endpoints/serving.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import { pkiPaths } from "../../../net/pki/store.ts";
@@ -19,11 +21,6 @@ import { createLastContact } from "../offline/last-contact.ts";
 import { createPeerHealth, type PeerHealthDeps } from "../offline/peer-health.ts";
 import { createRemoteTasks } from "../offline/remote-tasks.ts";
 import { meshDir } from "./dns-thread.ts";
-
-/**
- * How long to wait after a reconnect for the managers to process this node's task statuses and send new assignments.
- */
-const RECONNECT_SETTLE_MS = 2_000;
 
 export type LocalWorkers = {
   reconciler: WorkerClient<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>;
@@ -75,12 +72,21 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       log,
     });
   let areManagersThere = false;
-  let managersBackTimer: Timer | undefined;
+  let isExchanging = false;
+  let handoverTimer: Timer | undefined;
+  const endExchange = () => {
+    isExchanging = false;
+    clearTimeout(handoverTimer);
+    neighbours?.end();
+  };
   return {
     identity,
     serving: (output: Extract<ReconcilerOutput, { type: "serving" }>) => {
-      if (areManagersThere) return;
-      lastHeard.keep();
+      if (!areManagersThere) {
+        isExchanging = true;
+        lastHeard.keep();
+      }
+      if (!isExchanging) return;
       mesh.notify(output);
       neighbours?.tell(output.taskIds, output.awaitingIds);
     },
@@ -91,21 +97,16 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       lastHeard.managersHeard();
       if (areManagersThere) return;
       areManagersThere = true;
-      neighbours?.end();
-      managersBackTimer = setTimeout(
-        () => mesh.notify({ type: "managers-back" }),
-        RECONNECT_SETTLE_MS,
-      );
+      if (isExchanging) handoverTimer = setTimeout(endExchange, HANDOVER_MS);
     },
     managersLost: () => {
+      // A new outage starts a new exchange, with the current list of peers.
+      if (areManagersThere) endExchange();
       areManagersThere = false;
       lastHeard.managersLost();
-      clearTimeout(managersBackTimer);
+      mesh.notify({ type: "managers-lost" });
       reconciler.notify({ type: "managers-lost" });
     },
-    stop: () => {
-      neighbours?.end();
-      clearTimeout(managersBackTimer);
-    },
+    stop: endExchange,
   };
 }

@@ -8,7 +8,7 @@
  * 1. It is rejected if it had expired, or its node had been removed, before the last contact.
  * 2. It is rejected once its node has presented a newer one (`createNewestCertificateCheck`).
  * 3. Otherwise it allows only what it allowed during its lifetime: reporting that node's task health and address. This
- *    ends when a manager is reachable again.
+ *    ends shortly after a manager is reachable again.
  */
 import { rmSync } from "node:fs";
 import type { NodeId, UnixMs } from "../../../core/ids.ts";

@@ -2,7 +2,7 @@
  * Lets nodes tell each other which of their tasks are serving while no manager is reachable. The load balancer uses
  * these reports to avoid dead tasks.
  *
- * 1. While a manager is reachable, nodes neither listen for reports nor send them.
+ * 1. While a manager is reachable, nodes neither listen for reports nor send them, except just after a reconnect.
  * 2. Reports use mutual TLS between the nodes' overlay addresses, so they need no extra firewall rule.
  * 3. A node reports only its own tasks. Each report is complete, so the next one makes up for a lost one.
  * 4. If a peer times out, its tasks get no traffic as long as other replicas are serving.
@@ -47,7 +47,7 @@ const TUNNEL_MS = 500;
 export type PeerHealth = {
   /** Reports which of this node's tasks are serving, and which are waiting for their ports to open. */
   tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
-  /** Stops exchanging task health with other nodes. Call when a manager is reachable again or the agent is stopping. */
+  /** Stops exchanging task health with other nodes. The next call of `tell` starts it again. */
   end(): void;
 };
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { planLocalRestart } from "../../../agent/reconciler/local-restart.ts";
+import { planLocalRestart, reportedStatus } from "../../../agent/reconciler/local-restart.ts";
 import type { TaskRecord } from "../../../agent/reconciler/task-step.ts";
 import { aContainer, aTask } from "./wanted.ts";
 
@@ -82,6 +82,18 @@ describe("planLocalRestart()", () => {
     expect(planLocalRestart(web, record, at(MADE_MS, 0))).toHaveProperty("record");
     // Its slot and addresses may belong to another task by now.
     expect(planLocalRestart({ ...web, isLeaving: true }, record, at(MADE_MS, 0))).toBeUndefined();
+  });
+
+  test.each([
+    ["started", { state: "running", hasExited: true }],
+    ["starting", { state: "starting" }],
+  ])("a restarting task that failed with the message %p is reported as %j", (message, reported) => {
+    const failed = over({ status: { state: "failed", atMs: MADE_MS, message } });
+    const decision = planLocalRestart(aTask("web"), failed, at(MADE_MS + HOUR_MS, 0));
+    const { record } = decision as { record: TaskRecord };
+    expect(reportedStatus(record)).toMatchObject(reported);
+    const running = { ...record.status, state: "running" } as const;
+    expect(reportedStatus({ ...record, status: running })).not.toHaveProperty("hasExited");
   });
 
   test("a last run in the future, after the clock was set back, counts as now", () => {

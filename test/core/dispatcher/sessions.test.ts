@@ -380,21 +380,24 @@ describe("a disconnected node", () => {
     expect(w.rows.node("n1")?.description?.shutdown).toBeUndefined();
   });
 
-  test("is ready again once it has reported its disconnected tasks, or after a timeout", () => {
+  test.each([
+    ["down", {}],
+    ["disconnected", { "shoal.down-after": "1m" }],
+  ] as const)("is %s until it has reported its tasks, or until a timeout", (state, labels) => {
     for (const hasTold of [true, false]) {
-      const w = labelled({});
+      const w = labelled(labels);
       applyOrThrow(
         w.rows,
         create("service", serviceDraft("s1")),
         create("task", taskDraft("t1", "s1", { nodeId: "n1", status: taskStatus("running") })),
       );
-      expect(stateAt(w, 4_000)).toBe("down");
+      expect(stateAt(w, 4_000)).toBe(state);
       openSession(w.sessions, session("n1", "b"), 5_000);
       const beat = (nowMs: number) =>
         recordHeartbeat(w.sessions, { nodeId: "n1", sessionId: "b" }, nowMs);
-      expect(stateAt(w, 5_000)).toBe("down");
+      expect(stateAt(w, 5_000)).toBe(state);
       if (hasTold) recordTasksReported(w.sessions, "b");
-      expect(stateAt(w, 5_001)).toBe(hasTold ? "ready" : "down");
+      expect(stateAt(w, 5_001)).toBe(hasTold ? "ready" : state);
       for (let ms = 6_000; ms <= 15_000; ms += 1_000) beat(ms);
       expect(stateAt(w, 15_000)).toBe("ready");
     }

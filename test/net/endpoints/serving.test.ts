@@ -1,5 +1,9 @@
-import { expect, test } from "bun:test";
-import type { AssignmentItem, EndpointEntry } from "../../../core/dispatcher/assignment.ts";
+import { describe, expect, test } from "bun:test";
+import type {
+  AssignmentItem,
+  EndpointEntry,
+  NodeSettings,
+} from "../../../core/dispatcher/assignment.ts";
 import { createReadinessOverrides } from "../../../net/endpoints/serving.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
 
@@ -19,20 +23,33 @@ function aTable(...endpoints: EndpointEntry[]) {
     applyAssignments(table, { isComplete: false, put, removed: [] });
   const items = (entries: EndpointEntry[]) =>
     entries.map((body) => ({ key: `endpoint/${body.taskId}`, kind: "endpoint" as const, body }));
-  change(items(endpoints));
+  const settings = {
+    key: "settings/a",
+    kind: "settings",
+    body: { nodeId: "a" } as NodeSettings,
+  } as const;
+  change([settings, ...items(endpoints)]);
   return {
     take: (nodeId: string, taskIds: string[] | "silent", awaitingIds: string[] = []) =>
       change(words.record(table, { nodeId, taskIds, awaitingIds })),
     awaiting: () =>
       [...table.endpoints.values()].flatMap((one) => (one.isAwaitingPorts ? [one.taskId] : [])),
-    managersTell: (entry: EndpointEntry) => {
-      const put = items([entry]);
-      words.onAssignments({ isComplete: false, put, removed: [] });
-      change(put);
+    managersTell: (entries: EndpointEntry[], isComplete = false) =>
+      applyAssignments(
+        table,
+        words.correct(table, { isComplete, put: [settings, ...items(entries)], removed: [] }),
+      ),
+    managersRemove: (taskId: string) => {
+      const removal = { isComplete: false, put: [], removed: [`endpoint/${taskId}`] };
+      applyAssignments(table, words.correct(table, removal));
     },
+    managersLost: words.managersLost,
     end: () => change(words.clear()),
     ready: () =>
-      [...table.endpoints.values()].filter(({ isReady }) => isReady).map(({ taskId }) => taskId),
+      [...table.endpoints.values()]
+        .filter(({ isReady }) => isReady)
+        .map(({ taskId }) => taskId)
+        .sort(),
   };
 }
 
@@ -59,14 +76,79 @@ test("a node's report applies only to its own tasks, until the managers are back
   expect(table.ready()).toEqual(["a1", "b1"]);
 });
 
-test("a task update from the managers discards its node's report", () => {
-  const table = aTable(endpoint("a1", "a"), endpoint("a2", "a"));
-  table.take("a", []);
-  table.managersTell(endpoint("a1", "a"));
-  expect(table.ready()).toEqual(["a1"]);
-  table.managersTell(endpoint("a1", "a", false));
-  table.end();
-  expect(table.ready()).toEqual(["a2"]);
+describe.each([
+  ["changes", false],
+  ["a complete table", true],
+])("after a reconnect that starts with %s", (_, isComplete) => {
+  const [a1, b1] = [endpoint("a1", "a"), endpoint("b1", "b")];
+  const lost = [endpoint("a1", "a", false), endpoint("b1", "b", false)];
+  const reconnected = () => {
+    const table = aTable(a1, b1);
+    table.take("a", ["a1"]);
+    table.take("b", ["b1"]);
+    table.managersTell(lost, isComplete);
+    return table;
+  };
+
+  test("tasks that the managers have lost stay ready, and follow the managers once they are confirmed", () => {
+    const table = reconnected();
+    expect(table.ready()).toEqual(["a1", "b1"]);
+    table.managersTell([a1]);
+    expect(table.ready()).toEqual(["a1", "b1"]);
+    table.managersTell([b1]);
+    table.managersTell([endpoint("b1", "b", false)]);
+    table.take("b", ["b1"]);
+    expect(table.ready()).toEqual(["a1"]);
+  });
+
+  test("reports still apply to the tasks that the managers have not confirmed", () => {
+    const table = reconnected();
+    table.take("b", []);
+    expect(table.ready()).toEqual(["a1"]);
+    table.take("b", ["b1"]);
+    expect(table.ready()).toEqual(["a1", "b1"]);
+  });
+
+  test("a task is withdrawn when the managers stop or remove it, or when the handover ends", () => {
+    const table = reconnected();
+    table.managersTell([{ ...endpoint("b1", "b", false), isOutOfSlot: true }]);
+    expect(table.ready()).toEqual(["a1"]);
+    table.end();
+    expect(table.ready()).toEqual([]);
+    const other = reconnected();
+    other.managersRemove("b1");
+    other.end();
+    expect(other.ready()).toEqual([]);
+  });
+
+  test("a task that exited stays excluded, although the managers still list it as ready", () => {
+    const table = aTable(a1, b1);
+    table.take("b", []);
+    table.managersTell([a1, b1], isComplete);
+    expect(table.ready()).toEqual(["a1"]);
+  });
+
+  test("the managers decide about the tasks of a node that this node could not reach", () => {
+    const table = aTable(a1, b1);
+    table.take("b", "silent");
+    table.managersTell([a1, b1], isComplete);
+    expect(table.ready()).toEqual(["a1", "b1"]);
+  });
+
+  test("without reports, local tasks stay ready, and other tasks only if their service has no other", () => {
+    const db = { ...endpoint("db1", "b"), serviceId: "db" };
+    const table = aTable();
+    table.managersTell([a1, b1, db], true);
+    table.managersLost();
+    table.managersTell([...lost, { ...db, isReady: false }], isComplete);
+    expect(table.ready()).toEqual(["a1", "db1"]);
+  });
+
+  test("after an agent start, a local task that may have stopped gives way to a ready one", () => {
+    const table = aTable(a1, b1);
+    table.managersTell([endpoint("a1", "a", false), b1], isComplete);
+    expect(table.ready()).toEqual(["b1"]);
+  });
 });
 
 test("an unreachable node's tasks are excluded only if the service has others, and standalone containers never are", () => {
@@ -74,7 +156,7 @@ test("an unreachable node's tasks are excluded only if the service has others, a
   table.take("b", "silent");
   expect(table.ready()).toEqual(["a1", "user1"]);
   table.take("a", "silent");
-  expect(table.ready()).toEqual(["a1", "user1", "b1"]);
+  expect(table.ready()).toEqual(["a1", "b1", "user1"]);
 });
 
 test("an unreachable node's tasks are used only while the service has no other ready task", () => {
