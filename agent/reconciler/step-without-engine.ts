@@ -8,7 +8,7 @@
 import type { UnixMs } from "../../core/ids.ts";
 import { type Task, type TaskStatus, taskStateAtLeast } from "../../core/objects/task.ts";
 import { shouldRun } from "../../core/placement/slot.ts";
-import { ENDED_WITH_ENGINE, type TaskRecord } from "./task-step.ts";
+import { ENDED_WITH_ENGINE, ENDED_WITH_HOST, type TaskRecord } from "./task-step.ts";
 
 /**
  * The delay between a container process's exit and reporting its task with `hasExited`. That flag removes the task from
@@ -79,12 +79,14 @@ export function stepWithoutEngine(
   }
   if (exitedForMs === undefined) return undefined;
 
+  const withEngine = hasEndedWithEngine ? ENDED_WITH_ENGINE : undefined;
+  const interruption = record.isStoppedForHost ? ENDED_WITH_HOST : withEngine;
   const restartsAlways = !isJob && (task.spec.RestartPolicy?.Condition ?? "any") === "any";
-  const needsExitCode = !restartsAlways && !hasEndedWithEngine;
+  const needsExitCode = !restartsAlways && interruption === undefined;
   const waitMs = isJob ? JOB_EXIT_CODE_WAIT_MS : EXIT_CODE_WAIT_MS;
   if (exitedForMs >= (isEngineDown && !needsExitCode ? FAIL_AFTER_MS : waitMs)) {
-    const cause = hasEndedWithEngine
-      ? { err: ENDED_WITH_ENGINE, isInterrupted: true }
+    const cause = interruption
+      ? { err: interruption, isInterrupted: true }
       : { err: "container exited, and the Docker Engine did not report its exit code" };
     return end({ state: "failed", message: status.message, ...cause });
   }

@@ -117,7 +117,7 @@ export type Attempt = {
 };
 
 export const ENDED_WITH_ENGINE = "container stopped with the Docker Engine (live-restore is off)";
-const ENDED_WITH_HOST = "container stopped because its host shut down";
+export const ENDED_WITH_HOST = "container stopped because its host shut down";
 
 const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;

@@ -22,6 +22,8 @@ export type OverviewNode = {
   engine: string;
   /** True if the node is connected but its Docker Engine is down. Otherwise absent. */
   isEngineDown?: true;
+  /** True from the start of a host shutdown until the host is back. Otherwise absent. */
+  isShutDown?: true;
   cpus: number;
   memoryBytes: number;
   labels: Record<string, string>;

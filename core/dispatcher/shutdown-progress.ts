@@ -24,10 +24,10 @@ export function shutdownProgress(
   if (phase === undefined) return { services: [], waitMs };
   const byService = Map.groupBy(view.tasksByNode(nodeId), (task) => task.serviceId);
   const services = [...byService].flatMap(([serviceId, tasks]) => {
+    // Tasks that have moved also finish draining in the first phase, because they may need the tasks that stay.
     const isPending =
-      phase === "moving"
-        ? isMoving(view, view.tasksByService(serviceId), nodeId)
-        : tasks.some((task) => isHeld(withdrawals, task.id));
+      tasks.some((task) => isHeld(withdrawals, task.id)) ||
+      (phase === "moving" && isMoving(view, view.tasksByService(serviceId), nodeId));
     return isPending ? (view.service(serviceId)?.spec.Name ?? []) : [];
   });
   return { phase, services: services.sort().slice(0, SHUTDOWN_SERVICES_MAX), waitMs };

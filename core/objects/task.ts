@@ -251,6 +251,11 @@ export type Task = ObjectMeta & {
    */
   movedFrom?: { nodeId: NodeId; why: string };
   /**
+   * True if the task was created for one particular node, because a shutdown stopped an earlier task there that must
+   * not move (orchestrator/successor-node.ts).
+   */
+  isPinned?: true;
+  /**
    * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
    * Source: SwarmKit, NewTask.
    */

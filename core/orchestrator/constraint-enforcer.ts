@@ -54,12 +54,15 @@ export const planConstraintEnforcement: Planner = (input) => {
       }
       const constraints = task.spec.Placement?.Constraints ?? [];
       const isReserving = task.spec.Resources?.Reservations !== undefined;
-      if ((constraints.length === 0 && !isReserving) || !isPlaced(task)) continue;
+      // A pinned task that is still pending would otherwise wait forever for a node that no longer matches.
+      const isWaiting =
+        task.isPinned === true && shouldRun(task) && task.status.state === "pending";
+      if ((constraints.length === 0 && !isReserving) || !(isPlaced(task) || isWaiting)) continue;
       const key = constraints.join("\n");
       const isMatch = verdicts.get(key) ?? matchesConstraints(constraints, node);
       verdicts.set(key, isMatch);
       if (!isMatch) ended.push(task);
-      else if (isReserving) reserving.push(task);
+      else if (isReserving && !isWaiting) reserving.push(task);
     }
     ended.push(...tasksOverCapacity(node, reserving));
     for (const task of ended) stop(task, `${UNFIT} no longer meets constraints`);

@@ -35,7 +35,7 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
     const service = view.service(task.serviceId);
     if (!service || service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
     const isGlobal = task.slot === 0;
-    const isPinned = pinnedNodeOf(view, service, task.slot, nowMs) === node.id;
+    const isPinned = task.isPinned || pinnedNodeOf(view, service, task.slot, nowMs) === node.id;
     return !isGlobal && !isPinned && !staysOnDisconnect(service.spec.Labels);
   });
   return stranded.filter(({ status }) => {

@@ -8,7 +8,7 @@
  * Source: SwarmKit manager/orchestrator/restart. Unlike in SwarmKit, only a task's own exits (failed, rejected,
  * complete) count as attempts, and there is no delay after a node is lost.
  */
-import type { NodeId, UnixMs } from "../ids.ts";
+import type { UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { hasLeft } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
@@ -29,10 +29,8 @@ import {
   activeTasksIn,
 } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
-import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
-import { hasLocalData } from "../objects/local-data.ts";
 import { movesBeforeShutdown, waitsForHost } from "../placement/host-shutdown.ts";
-import { nodeFit } from "../placement/node-fit.ts";
+import { successorNode } from "./successor-node.ts";
 
 /** The reason why a task must be replaced. `moved` means that its stateful slot is now pinned to another node. */
 export type Loss = "dead" | "node-lost" | "node-drained" | "moved";
@@ -108,23 +106,6 @@ function movedFrom(view: ClusterView, slot: Slot, task: Task): Task["movedFrom"]
 }
 
 /**
- * Returns the node on which the successor of `task` must run, if any. A task that a reboot or an engine restart has
- * stopped comes back on the node that holds its data.
- */
-function nodeWithData(
-  view: ClusterView,
-  service: Service,
-  slot: Slot,
-  task: Task,
-): NodeId | undefined {
-  const node = view.node(task.nodeId ?? "");
-  if (!node || slot.stateful || lossOf(view, task) !== "dead") return undefined;
-  const isShutdown = task.status.isInterrupted === true || shutdownPhaseOf(node) !== undefined;
-  const mayReturn = isShutdown && nodeFit(service, node) !== "barred";
-  return mayReturn && hasLocalData(task.spec) ? node.id : undefined;
-}
-
-/**
  * Replaces a slot's tasks that have exited or lost their node. Returns true if a task was created.
  *
  * - A replaced task is stopped, unless its node is down and may return.
@@ -166,14 +147,13 @@ export function planSlotRestart(
   if (!isNeeded || !mayRestart(policy, last, slot.tasks)) return false;
   const replaces = kept.find(({ id }) => id === last.replaces || moves?.relieved.has(id));
   const from = movedFrom(view, slot, last);
-  const nodeId = nodeWithData(view, service, slot, last);
   createTask(draft, {
     service,
     slot,
     ...(replaces ? { replaces } : { beside: kept }),
     startAfterMs: startAfterMs(draft, service, slot, last),
     ...(from ? { movedFrom: from } : {}),
-    ...(nodeId === undefined ? {} : { nodeId }),
+    pinnedTo: lossOf(view, last) === "node-lost" ? undefined : successorNode(view, service, last),
   });
   return true;
 }

@@ -60,6 +60,7 @@ import { rollbackObstacle } from "./rollback-obstacle.ts";
 import { waitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
+import { successorNode } from "./successor-node.ts";
 
 export const MONITOR_DEFAULT_MS = 5_000;
 
@@ -389,15 +390,21 @@ function startSlot(
   item: Progress,
   order: Settings["order"],
 ): void {
+  const [pinnedTo] = item.dirty.flatMap((task) => successorNode(draft.view, service, task) ?? []);
   if (order === "start-first") {
-    createTask(draft, { service, slot: item.slot, beside: item.dirty });
+    createTask(draft, { service, slot: item.slot, beside: item.dirty, pinnedTo });
     return;
   }
   const serving = servingUntilPrepared(draft, service, item.dirty);
   for (const task of item.dirty) {
     if (task !== serving) updateTask(draft, task, { desiredState: "shutdown" });
   }
-  createTask(draft, { service, slot: item.slot, ...(serving ? { replaces: serving } : {}) });
+  createTask(draft, {
+    service,
+    slot: item.slot,
+    pinnedTo,
+    ...(serving ? { replaces: serving } : {}),
+  });
 }
 
 /**

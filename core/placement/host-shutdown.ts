@@ -2,7 +2,7 @@
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { hasLocalData } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { isStateful } from "../objects/stateful.ts";
+import { isStateful, STATEFUL_LABEL } from "../objects/stateful.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { TaskView } from "../store/view.ts";
@@ -23,10 +23,11 @@ export function movesBeforeShutdown(view: TaskView, task: Task): boolean {
 
 /**
  * Reports whether the task is not replaced while its node is down, because the host was shut down on purpose and holds
- * the task's data.
+ * the task's data. Stateful tasks follow their own rules (stateful.ts).
  */
 export function waitsForHost(node: NodeObject, task: Task): boolean {
-  return task.slot > 0 && shutdownPhaseOf(node) !== undefined && hasLocalData(task.spec);
+  if (task.slot === 0 || task.serviceLabels[STATEFUL_LABEL] === "true") return false;
+  return shutdownPhaseOf(node) !== undefined && hasLocalData(task.spec);
 }
 
 /** Reports whether the task should run, but gets no more traffic because its host is shutting down. */

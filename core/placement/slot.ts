@@ -168,11 +168,11 @@ export function createTask(
     replaces?: Task;
     movedFrom?: Task["movedFrom"];
     /** The only node on which the task may run. */
-    nodeId?: NodeId;
+    pinnedTo?: NodeId | undefined;
   },
 ): void {
   const { service, slot, beside = [], startAfterMs, replaces, movedFrom } = options;
-  const { nodeId = slot.nodeId } = options;
+  const { pinnedTo } = options;
   const { view, nowMs } = draft;
   const isDelayed = startAfterMs !== undefined && startAfterMs > nowMs;
   const isBlocked = [...slot.tasks, ...slot.leaving].some(
@@ -193,7 +193,8 @@ export function createTask(
       serviceName: service.spec.Name,
       serviceLabels: service.spec.Labels ?? {},
       slot: slot.number,
-      ...(nodeId === undefined ? {} : { nodeId }),
+      ...(slot.nodeId === undefined ? {} : { nodeId: slot.nodeId }),
+      ...(pinnedTo === undefined ? {} : { nodeId: pinnedTo, isPinned: true as const }),
       spec: service.spec.TaskTemplate,
       specVersion: service.specVersion,
       ...job,

@@ -1,4 +1,4 @@
-/** Messages for a replica of a stateful service that cannot be scheduled on the node to which it is pinned. */
+/** Messages for a task that cannot be scheduled on the node to which it is pinned. */
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
@@ -13,6 +13,12 @@ export function explainPinnedNode(task: Task, pinnedNode: NodeObject, failed: Fi
   const { serviceName, slot } = task;
   const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;
   return `slot ${slot} is pinned to node ${name}, which ${describeProblem(task, pinnedNode, failed)}, or ${move}`;
+}
+
+/** Like `explainPinnedNode`, for a task that must return to the node on which a shutdown stopped its predecessor. */
+export function explainReturnNode(task: Task, node: NodeObject, failed: Filter): string {
+  const name = node.description?.Hostname || node.id;
+  return `waiting for its previous node ${name}, which ${describeProblem(task, node, failed)}, or drain that node to move the task without its data`;
 }
 
 /** Returns the command that moves a slot to another node. */

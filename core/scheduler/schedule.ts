@@ -22,7 +22,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
-import { explainPinnedNode } from "./home.ts";
+import { explainPinnedNode, explainReturnNode } from "./home.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, place } from "./spread.ts";
@@ -83,7 +83,11 @@ function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): 
   const failed =
     info === undefined ? undefined : failedFilter(requirementsOf(task, draft.view), info);
   if (info === undefined || failed !== undefined) {
-    markUnschedulable(draft, task, explain(new Map(failed ? [[failed, 1]] : [])));
+    const reason =
+      info && failed && task.isPinned
+        ? explainReturnNode(task, info.node, failed)
+        : explain(new Map(failed ? [[failed, 1]] : []));
+    markUnschedulable(draft, task, reason);
     return;
   }
   assign(draft, task, info, "scheduler confirmed task can run on preassigned node");

@@ -26,6 +26,7 @@ import { type CachedView, createClusterCache } from "./cluster-copy.ts";
 import { isServiceInScope } from "../authz/stack-scope.ts";
 import { json } from "./openapi.ts";
 import { perApp, route } from "./route.ts";
+import { shutdownPhaseOf } from "../../../core/objects/host-shutdown.ts";
 
 /** Maximum number of failures listed per service. */
 const FAILURES_MAX = 5;
@@ -103,6 +104,7 @@ function summarizeNode(node: NodeObject): OverviewNode {
     addr: status.addr,
     engine: description?.Engine.EngineVersion ?? "",
     ...(status.state === "unknown" && engineOutageOf(node) ? { isEngineDown: true } : {}),
+    ...(shutdownPhaseOf(node) ? { isShutDown: true } : {}),
     cpus: (description?.Resources.NanoCPUs ?? 0) / 1e9,
     memoryBytes: description?.Resources.MemoryBytes ?? 0,
     labels: spec.Labels,

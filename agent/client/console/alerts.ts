@@ -109,6 +109,18 @@ function unreachableState({ state }: OverviewNode): string {
 }
 
 function nodeAlerts(node: OverviewNode, tasks: readonly OverviewTask[]): Alert[] {
+  if (node.isShutDown) {
+    return [
+      {
+        id: `node ${node.id}`,
+        severity: "warning",
+        title: `${node.name} ${node.state === "down" ? "was shut down" : "is shutting down"}`,
+        why: "Its tasks with local data wait for the host. Other tasks move where possible",
+        node: node.id,
+        help: "Start the host again. If you drain or remove the node, the waiting tasks start elsewhere with empty volumes.",
+      },
+    ];
+  }
   if (node.isEngineDown) {
     return [
       {

@@ -62,6 +62,13 @@ describe("stepWithoutEngine()", () => {
     expect(decide(job, "running", { ...stopped, wasSignalled: true })).toBe("failed");
   });
 
+  test("reports a task that a host shutdown stopped as interrupted, if the engine does not come up", () => {
+    const status = { state: "running", atMs: 1, message: "started" } as const;
+    const situation = { exitedForMs: 1_000, isEngineDown: true, stopsContainers: false, nowMs: 9 };
+    const next = stepWithoutEngine(job, { status, isStoppedForHost: true }, situation);
+    expect(next?.status).toMatchObject({ state: "failed", isInterrupted: true });
+  });
+
   test("fails a container that started just before the engine stopped, but not one started after it", () => {
     const task = restarting("on-failure");
     const record = stepWithoutEngine(

@@ -5,7 +5,7 @@ import { shutdownProgress } from "../../../core/dispatcher/shutdown-progress.ts"
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ShutdownPhase } from "../../../core/objects/host-shutdown.ts";
 import { absenceProblem } from "../../../core/objects/node-absence.ts";
-import type { NodeState } from "../../../core/objects/node.ts";
+import type { NodeObject, NodeState } from "../../../core/objects/node.ts";
 import { ORPHAN_AFTER_MS } from "../../../core/orchestrator/reaper.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
 import {
@@ -19,7 +19,9 @@ import {
   type ServiceOptions,
   set,
   setAvailability,
+  setImage,
   stoppingIn,
+  updateSpec,
 } from "../../fixtures/cluster.ts";
 
 /** Starts the service `web` on n1, then adds the nodes `others`. */
@@ -27,11 +29,15 @@ function world(options: ServiceOptions & { hasVolume?: boolean }, others = ["n2"
   const service = aService("web", { replicas: 1, ...options });
   const { ContainerSpec: container } = service.spec.TaskTemplate;
   if (options.hasVolume) container.Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
-  const cluster = aState({ nodes: [aNode({ id: "n1" })], services: [service] });
+  const first = aNode({ id: "n1", labels: { disk: "ssd" } });
+  const cluster = aState({ nodes: [first], services: [service] });
   const { view } = cluster;
   let nowMs = runToQuiet(cluster, { planners: PLANNERS });
   for (const id of others) {
-    cluster.apply([{ type: "create", table: "node", object: aNode({ id }) }], nowMs);
+    cluster.apply(
+      [{ type: "create", table: "node", object: aNode({ id, labels: { disk: "ssd" } }) }],
+      nowMs,
+    );
   }
   const run = (extra: { agent?: AgentModel; forMs?: number; onRound?: () => void } = {}) => {
     const { forMs = 1_000, ...rest } = extra;
@@ -74,6 +80,8 @@ function world(options: ServiceOptions & { hasVolume?: boolean }, others = ["n2"
       setN1("ready");
       run();
     },
+    update: () => updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs),
+    changeN1: (fields: Partial<NodeObject>) => set(cluster, "node", "n1", fields, nowMs),
     drain: () => setAvailability(cluster, "n1", "drain", nowMs),
     awaited: () => shutdownProgress(view, new Map(), "n1").services,
     desiredNodes: () =>
@@ -161,6 +169,69 @@ describe("a task with local data", () => {
     expect(w.runningNodes()).toEqual(["n1", "n1"]);
   });
 
+  test.each(["start-first", "stop-first"] as const)(
+    "stays through a %s update while its host is off",
+    (Order) => {
+      const w = world({ hasVolume: true, update: { Order } });
+      w.shutDown();
+      w.update();
+      w.run();
+      w.boot();
+      expect(runningTasks(w.view, "web")).toMatchObject([
+        { nodeId: "n1", spec: { ContainerSpec: { Image: "busybox:2" } } },
+      ]);
+      expect(w.view.tasksByNode("n2")).toEqual([]);
+    },
+  );
+
+  test("stays if its first start after the boot is rejected", () => {
+    const w = world({ hasVolume: true });
+    w.shutDown();
+    w.interrupt();
+    w.setN1("ready");
+    let attempts = 0;
+    w.run({ agent: anAgent(() => (++attempts === 1 ? "rejected" : undefined)), forMs: 60_000 });
+    expect(w.view.tasksByService("web").map(({ nodeId }) => nodeId)).toEqual(["n1", "n1", "n1"]);
+    expect(w.runningNodes()).toEqual(["n1"]);
+  });
+
+  test("stays if the engine stops again before the task has started", () => {
+    const w = world({ hasVolume: true });
+    w.shutDown();
+    w.interrupt();
+    w.setN1("ready");
+    const agent = () => undefined;
+    w.run({ agent });
+    const { description, status } = aNode({ id: "n1", state: "unknown" });
+    assert(description !== undefined, "n1 must have a description");
+    const engineOutage = { reason: "unreachable", detail: "" };
+    w.changeN1({ status, description: { ...description, engineOutage } });
+    w.run({ agent, forMs: 120_000 });
+    expect(w.desiredNodes()).toEqual(["n1"]);
+  });
+
+  test("says why it waits for a paused node, and moves when the node no longer matches", () => {
+    const w = world({ hasVolume: true, placement: { Constraints: ["node.labels.disk==ssd"] } });
+    const spec = { Role: "worker", Availability: "pause", Labels: { disk: "ssd" } } as const;
+    w.changeN1({ spec });
+    w.shutDown();
+    w.boot();
+    expect(w.view.tasksByService("web").find(shouldRun)?.status.err).toMatch(
+      /^waiting for its previous node host-n1, which is paused: activate it/,
+    );
+    w.changeN1({ spec: { ...spec, Availability: "active", Labels: {} } });
+    w.run({ forMs: 60_000 });
+    expect(w.runningNodes()).toEqual(["n2"]);
+  });
+
+  test("of a stateful service moves when replace-after expires", () => {
+    const labels = { "shoal.stateful": "true", "shoal.stateful.replace-after": "1m" };
+    const w = world({ hasVolume: true, labels });
+    w.shutDown();
+    w.run({ forMs: 120_000 });
+    expect(w.runningNodes()).toEqual(["n2"]);
+  });
+
   test("moves when the node that is off is drained", () => {
     const w = world({ hasVolume: true });
     w.shutDown();
@@ -175,6 +246,13 @@ describe("a task with local data", () => {
     w.run();
     expect(w.desiredNodes()).toContain("n2");
   });
+});
+
+test("a task with shoal.when-silent=stay returns to its node after a reboot", () => {
+  const w = world({ labels: { "shoal.when-silent": "stay" } });
+  w.shutDown();
+  w.boot();
+  expect(w.runningNodes()).toEqual(["n1"]);
 });
 
 test("interruptions use up no restart attempts and cause no restart delay", () => {
