@@ -42,13 +42,16 @@ export const SEAL_CONTEXTS = {
   bootstrapResponse: "answer",
 } as const;
 
-/** HKDF info and salt strings. */
+/** HKDF info and salt strings, and other inputs of key derivations. */
 export const KDF_LABELS = {
   storageRows: "shoal rows",
   storageNames: "shoal names",
   storageKeyId: "shoal key id",
   bootstrap: "shoal formation 1",
   natTunnel: "shoal passage",
+  natTunnelProtocol: "Noise_XX_25519_AESGCM_BLAKE2b",
+  natTunnelPrologue: (dialer: string, listener: string) =>
+    `shoal nat tunnel 2 ${dialer} ${listener}`,
   esp: "shoal encrypted network 1",
 } as const;
 
@@ -56,6 +59,7 @@ export const KDF_LABELS = {
 export const SIGNATURE_LABELS = {
   natTunnelHello: "passage hello",
   natTunnelWelcome: "passage welcome",
+  natTunnelStaticKey: "nat tunnel static key",
   peerDiscovery: "whereabouts",
   signedText: (label: string, json: string) => `shoal ${label}\n${json}`,
 } as const;

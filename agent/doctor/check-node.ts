@@ -101,7 +101,7 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
         "mesh",
         self.dataPathAddr,
         `no network device of this host has the data path address ${self.dataPathAddr}`,
-        "restore that address on the host, or leave the swarm and rejoin with --data-path-addr",
+        "restore that address on the host, or leave the swarm and rejoin with a local address as --data-path-addr; a public address that NAT maps to this host belongs in --advertise-addr",
       ),
     );
   }
@@ -120,12 +120,15 @@ export function checkMesh({ mesh, self, devices }: NodeFacts): NetFinding[] {
 
 /** Describes the port that must be open in the firewall for the tunnel to this peer. */
 function requiredFirewallOpening(
-  { translation, dataPathAddr }: PeerFact,
-  from: string,
+  { translation, dataPathAddr, publicAddr }: PeerFact,
+  self: NodeFacts["self"],
   port: number,
 ): string {
-  if (translation === "here") return `UDP ${natTunnelPort(port)} from ${from} to ${dataPathAddr}`;
-  if (translation === "there") return `UDP ${natTunnelPort(port)} from anywhere to ${from}`;
+  const from = self?.dataPathAddr ?? "this node";
+  const tunnel = `UDP ${natTunnelPort(port)}`;
+  // Do not name the dialer's address, because NAT replaces it on the way.
+  if (translation === "here") return `${tunnel} from this node to ${publicAddr ?? dataPathAddr}`;
+  if (translation === "there") return `${tunnel} from anywhere to ${self?.publicAddr ?? from}`;
   return `UDP ${port} between ${from} and ${dataPathAddr}, in both directions`;
 }
 
@@ -134,8 +137,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
   const { self, peers, dataPathPort } = facts;
   const findings = peers.flatMap((peer) => {
     if (isReached(peer.tcp)) return [];
-    const from = self?.dataPathAddr ?? "this node";
-    const ways = requiredFirewallOpening(peer, from, dataPathPort);
+    const ways = requiredFirewallOpening(peer, self, dataPathPort);
     if (peer.tcp.type === "failed") {
       return [
         error(
@@ -166,10 +168,23 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
         ),
       ];
     }
+    if (peer.translation === "mapped") {
+      return [
+        error(
+          "tunnel",
+          peer.hostname,
+          `no response from ${peer.meshAddress} through the tunnel, which uses the private address ${peer.dataPathAddr}`,
+          `if the hosts share a private network, open ${ways}. Otherwise give them different site labels (docker node update --label-add shoal.site=NAME), so that they use their public addresses`,
+        ),
+      ];
+    }
+    // A ping to a private address across NAT says nothing about the peer.
+    const isPrivate = peer.translation === "there" || (peer.translation && peer.publicAddr);
+    const underlayPing = isPrivate ? undefined : peer.underlayPing;
     const host =
-      peer.underlayPing === "answered"
+      underlayPing === "answered"
         ? `; the host responds to ping at ${peer.dataPathAddr}, so a firewall is probably blocking the tunnel`
-        : peer.underlayPing === "silent"
+        : underlayPing === "silent"
           ? `; the host does not respond to ping at ${peer.dataPathAddr} either`
           : "";
     return [

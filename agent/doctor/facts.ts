@@ -20,8 +20,13 @@ export type PeerTarget = {
   hostname: string;
   dataPathAddr: string;
   meshAddress: string;
-  /** Which side is behind NAT: this node (`here`), the peer (`there`) or both. */
-  translation?: "here" | "there" | "both";
+  /** The peer's advertised address, if it differs from `dataPathAddr`. */
+  publicAddr?: string;
+  /**
+   * Which side is behind NAT: this node (`here`), the peer (`there`) or both. `mapped` means that one of them has a
+   * mapped public address, and that they are assumed to share a private network.
+   */
+  translation?: "here" | "there" | "both" | "mapped";
   /**
    * True if this node cannot preserve client addresses on published ports, because its index is above 4,095. Tasks on
    * other nodes then see this node's address instead of the client's.

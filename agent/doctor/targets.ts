@@ -6,7 +6,7 @@ import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
 import { isMarked } from "../../core/objects/node.ts";
 import { bridgeName, encryptedProbeAddress } from "../../net/mesh/plan/names.ts";
-import { usesNatTunnel, isNatBetween } from "../../net/mesh/plan/nat-tunnel-plan.ts";
+import { isMapped, pathTo, usesNatTunnel } from "../../net/mesh/plan/nat-tunnel-plan.ts";
 import { publishAddressOf } from "../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import type {
@@ -61,6 +61,7 @@ export function chooseTargets(
     nodeId: peer.nodeId,
     hostname: nameOf(peer.nodeId),
     dataPathAddr: peer.dataPathAddr,
+    ...(peer.publicAddr === undefined ? {} : { publicAddr: peer.publicAddr }),
     meshAddress: peer.meshAddress,
     ...natSideOf(me, peer),
     ...(isMarked(peer) ? {} : { hidesClients: true as const }),
@@ -108,7 +109,10 @@ function mayBeEncrypted(me: Peer | undefined, peer: Peer): boolean {
 
 function natSideOf(me: Peer | undefined, peer: Peer): Pick<PeerTarget, "translation"> {
   if (!me || me === peer) return {};
-  if (isNatBetween(me, peer)) return { translation: me.behind ? "here" : "there" };
+  const path = pathTo(me, peer);
+  if (path === "dial") return { translation: "here" };
+  if (path === "listen") return { translation: "there" };
+  if (path === "direct" && (isMapped(me) || isMapped(peer))) return { translation: "mapped" };
   return me.behind && peer.behind ? { translation: "both" } : {};
 }
 

@@ -229,6 +229,27 @@ export function chooseAddresses(
   return { listen, advertise, dataPath };
 }
 
+/** Returns true if any interface of this host has the address, including loopback and container bridges. */
+export function isLocalAddress(address: string): boolean {
+  const all = Object.values(networkInterfaces()).flatMap((list) => list ?? []);
+  return address.startsWith("127.") || all.some((own) => own.address === address);
+}
+
+/**
+ * Replaces a default data path address that no interface has, because VXLAN needs a local address. Such an advertised
+ * address is mapped by one-to-one NAT. The replacement is the listen address, or else the source address of the route
+ * to the advertised address.
+ */
+export async function withLocalDataPath(
+  addresses: NodeAddresses,
+  request: { DataPathAddr?: string },
+): Promise<NodeAddresses> {
+  const { listen, dataPath } = addresses;
+  if (request.DataPathAddr || isLocalAddress(dataPath)) return addresses;
+  const local = listen.host === "0.0.0.0" ? await addressTowards([dataPath]) : listen.host;
+  return { ...addresses, dataPath: local ?? dataPath };
+}
+
 export function formatHostPort(address: HostPort): string {
   return `${address.host}:${address.port}`;
 }

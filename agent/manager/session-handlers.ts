@@ -5,7 +5,7 @@ import type { NodeId } from "../../core/ids.ts";
 import { isIpv4 } from "../../core/ipv4.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import type { Random } from "../../core/random.ts";
-import { clusterLevel } from "../../core/store/levels.ts";
+import { NOISE_TUNNEL_LEVEL, clusterLevel } from "../../core/store/levels.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcMethods, RpcNotes } from "../../net/rpc/methods.ts";
 import { noteToAll } from "../../net/rpc/relayed.ts";
@@ -143,7 +143,10 @@ export function createNodeSessions(options: {
           type: "session-open",
           nodeId,
           sessionId,
-          description: withNatInfo(description, { seen: peer.address, dialsFrom, advertiseAddr }),
+          description: withTunnelInfo(
+            withNatInfo(description, { seen: peer.address, dialsFrom, advertiseAddr }),
+            { level, dataPathAddr, advertiseAddr },
+          ),
           addr: peer.address,
           dataPathAddr,
           level,
@@ -242,6 +245,17 @@ function withNatInfo(
   if (dialsFrom === seen) return { ...description, behind: "" };
   const isLetThrough = advertiseAddr.startsWith(`${seen}:`);
   return { ...description, behind: seen, ...(isLetThrough ? { isLetThrough } : {}) };
+}
+
+/** Records which NAT tunnel handshake the node supports, and the second address at which its tunnel can be dialed. */
+function withTunnelInfo(
+  { hasNoiseTunnel: _claimed, publicAddr: _claimedToo, ...description }: NodeDescription,
+  session: { level: number; dataPathAddr: string; advertiseAddr: string },
+): NodeDescription {
+  if (session.level < NOISE_TUNNEL_LEVEL) return description;
+  const [host = ""] = session.advertiseAddr.split(":");
+  const isSecond = isIpv4(host) && !host.startsWith("127.") && host !== session.dataPathAddr;
+  return { ...description, hasNoiseTunnel: true, ...(isSecond ? { publicAddr: host } : {}) };
 }
 
 function sendShared(

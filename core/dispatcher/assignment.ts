@@ -33,6 +33,10 @@ export type Peer = {
    * unknown.
    */
   behind?: string;
+  /** True if the node's NAT tunnel uses the Noise handshake. Absent if the node or the leader is older. */
+  hasNoiseTunnel?: true;
+  /** The node's advertised address, if it differs from `dataPathAddr`. */
+  publicAddr?: string;
   /** The node's key state for encrypted overlay networks. Absent while the cluster has no encrypted network. */
   encryption?: NodeEncryption;
   /** The value of the node's `shoal.site` label, which names a location whose nodes share a WAN link. */

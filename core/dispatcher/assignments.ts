@@ -234,7 +234,7 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
   // Do not announce a node before its first session: only then is its address checked for conflicts
   // (`findAddressConflict` in sessions.ts).
   if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
-  const { addresses4 = [], addresses6 = [] } = node.description;
+  const { addresses4 = [], addresses6 = [], hasNoiseTunnel, publicAddr } = node.description;
   const others4 = addresses4.filter((address) => address !== node.dataPathAddr);
   return {
     key: `peer/${node.id}`,
@@ -248,6 +248,8 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
       ...(others4.length > 0 ? { addresses4: others4 } : {}),
       ...(addresses6.length > 0 ? { addresses6 } : {}),
       ...(node.description.behind === undefined ? {} : { behind: node.description.behind }),
+      ...(hasNoiseTunnel ? { hasNoiseTunnel } : {}),
+      ...(publicAddr ? { publicAddr } : {}),
       ...(node.encryption ? { encryption: node.encryption } : {}),
       ...(node.spec.Labels[SITE_LABEL] ? { site: node.spec.Labels[SITE_LABEL] } : {}),
     },

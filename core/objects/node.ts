@@ -59,6 +59,14 @@ export type NodeDescription = {
    */
   isLetThrough?: boolean;
   /**
+   * Set by the leader if the node's feature level is at least NOISE_TUNNEL_LEVEL. It is stored although the level is
+   * too: an older leader omits it, so the node object changes, and its peer entry is resent, when the leader's version
+   * changes.
+   */
+  hasNoiseTunnel?: boolean;
+  /** Set by the leader: the node's advertised address, if it differs from its data path address. */
+  publicAddr?: string;
+  /**
    * The kinds of store object that the node's version supports (KNOWN_KINDS). Only kinds added after version 0.1.0 are
    * listed. Not in the Docker API.
    */

@@ -42,6 +42,8 @@ export const PREPARED_UPDATES_LEVEL = 2;
 export const UNMARKED_PEERS_LEVEL = 2;
 /** From this cluster feature level on, nodes may update the DNS names and hostnames of their standalone containers. */
 export const ATTACHMENT_NAMES_LEVEL = 3;
+/** From this feature level on, a node's NAT tunnel uses the Noise handshake and supports mapped public addresses. */
+export const NOISE_TUNNEL_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -1,221 +1,234 @@
 /**
- * The NAT tunnel's handshake between a dialer (the node behind NAT) and a listener. Its four messages are unencrypted
- * JSON:
+ * The NAT tunnel's handshake: a stateless cookie exchange as in DTLS, followed by the three messages of Noise XX. The
+ * dialer is the Noise initiator. Each datagram starts with its type (1 byte) and the random ID of the attempt (16).
  *
- * 1. `ask`: the dialer requests a cookie.
- * 2. `may`: the listener returns a cookie that is bound to the dialer's address.
- * 3. `hello`: the dialer sends its public key, a session number and the cookie, signed.
- * 4. `welcome`: the listener sends its public key and a session number, signed.
+ * | Type | Sender | Body |
+ * |---|---|---|
+ * | 1, cookie request | Dialer | Padding (16), both node IDs |
+ * | 2, cookie | Listener | The cookie (16), bound to the dialer's address and the attempt |
+ * | 3, initiation | Dialer | The cookie (16), Noise `e` (32), both node IDs |
+ * | 4, response | Listener | Noise `e, ee, s, es` with the listener's identity |
+ * | 5, completion | Dialer | Noise `s, se` with the dialer's identity |
  *
- * Both sides then derive the session keys with X25519 (`seal.ts`). The listener activates the session when the dialer's
- * first encrypted packet arrives.
- *
- * To limit denial of service, the listener stores nothing for unauthenticated senders and replies with no more bytes
- * than it received. It verifies a signature only for a known node with a valid cookie, and at a limited rate.
+ * The listener then sends a keepalive, and the dialer switches to the new session when that arrives.
  */
 import { randomBytes } from "node:crypto";
-import { z } from "zod";
-import { backOffMs, withJitterMs } from "../../core/back-off.ts";
-import { SIGNATURE_LABELS } from "../../core/frozen.ts";
-import { createCookies, COOKIE_LENGTH } from "../pki/proof.ts";
-import {
-  readJson,
-  verifySignedMessage,
-  type SignedMessage,
-  signedMessageSchema,
-  signMessage,
-} from "../pki/signed-message.ts";
-import { SESSION_NUMBER_MAX, SESSION_NUMBER_MIN } from "./numbers.ts";
-import { makeKeyPair } from "./seal.ts";
+import { KDF_LABELS } from "../../core/frozen.ts";
+import type { NodeId } from "../../core/ids.ts";
+import type { TlsIdentity } from "../pki/identity.ts";
+import { COOKIE_LENGTH, createCookies } from "../pki/proof.ts";
+import { createIdentity, type NoiseIdentity, verifyPayload } from "./identity.ts";
+import { type NoiseHandshake, PUBLIC_KEY_BYTES, startNoise } from "./noise.ts";
 import {
   activateSession,
   createSession,
-  isAlive,
+  isSameEndpoint,
   KEEPALIVE,
   type PeerState,
-  type UdpEndpoint,
-  REKEY_MS,
   sendPacket,
+  setPendingSession,
   type TunnelState,
+  type UdpEndpoint,
 } from "./sessions.ts";
 
-const RETRY_MS_MIN = 1_000;
-const RETRY_MS_MAX = 16_000;
+const [COOKIE_REQUEST, COOKIE, INITIATION, RESPONSE, COMPLETION] = [1, 2, 3, 4, 5];
+const ID_BYTES = 16;
+const COOKIE_BYTES = COOKIE_LENGTH / 2;
 /**
- * Limits on the `hello` handshake messages verified per second, in total and per peer. Verifying a signature costs 1.5
- * ms of CPU.
+ * Limits on the initiations answered per second, in total and per source address. A handshake costs the listener about
+ * 1.5 ms of CPU. The limit per address is WireGuard's.
  */
-const HELLOS_PER_SECOND = 100;
-const HELLOS_PER_PEER = 5;
-const HELLO = SIGNATURE_LABELS.natTunnelHello;
-const WELCOME = SIGNATURE_LABELS.natTunnelWelcome;
-const MESSAGE_BYTES_MAX = 8_192;
-/**
- * A dummy cookie that pads the first handshake message (`ask`) to the length of its reply. This prevents traffic
- * amplification attacks through the listener.
- */
-const NO_PROOF = "0".repeat(COOKIE_LENGTH);
+const INITIATIONS_PER_SECOND = 100;
+const INITIATIONS_PER_ADDRESS = 20;
+/** How long the listener waits for a completion. With the limit above, this bounds the half-open handshakes. */
+const HALF_OPEN_MS = 16_000;
+const NO_PAYLOAD = Buffer.alloc(0);
 
-const shortText = z.string().max(256);
-const number = z.int().min(SESSION_NUMBER_MIN).max(SESSION_NUMBER_MAX);
-const hex = z.string().regex(/^[0-9a-f]{32}$/);
-const messages = z.union([
-  z.discriminatedUnion("type", [
-    z.object({ type: z.literal("ask"), salt: hex, proof: hex }),
-    z.object({ type: z.literal("may"), salt: hex, proof: hex }),
-    z.object({ type: z.literal("hello"), ...signedMessageSchema.shape }),
-    z.object({ type: z.literal("welcome"), ...signedMessageSchema.shape }),
-  ]),
-  // Tells the sender of a packet that its session number is unknown. This message has no `type` field, so that it is
-  // shorter than any packet that triggers it and cannot amplify traffic.
-  z.object({ type: z.undefined().optional(), lost: number }),
-]);
-type Message = z.infer<typeof messages>;
-/**
- * The signed content of the `hello` and `welcome` handshake messages. `number` is the session number to use in packets
- * to the sender. `salt` is unique to the handshake. `proof` is the address validation cookie, which `welcome` echoes.
- */
-const offers = z.object({
-  from: shortText,
-  to: shortText,
-  key: shortText,
-  number,
-  salt: hex,
-  proof: hex,
-});
-type Offer = z.infer<typeof offers>;
-
-export type Handshakes = {
-  /** Starts a handshake with a listening peer. */
-  start(peer: PeerState): void;
-  /** Handles a datagram that is not an encrypted packet. */
-  receive(data: Buffer, from: UdpEndpoint): void;
-  /** Notifies the sender of a packet that its session number is unknown here. */
-  reportLost(sessionNumber: number, to: UdpEndpoint): void;
-  /** Resets the limit on handshakes verified across all peers. Call once per second. */
-  resetLimit(): void;
-  /** Resets the peer's rate limit, and starts or retries its handshake if one is due. Call once per second. */
-  tickPeer(peer: PeerState, nowMs: number): void;
+/** A handshake that the listener has answered. Its dialer has a validated address but is not authenticated yet. */
+type HalfOpen = {
+  peer: PeerState;
+  place: UdpEndpoint;
+  noise: NoiseHandshake;
+  number: number;
+  expiresMs: number;
 };
 
+export type NoiseHandshakes = {
+  /** Sends the first message of the attempt `id` to each address of a listening peer. */
+  start(peer: PeerState, id: string): void;
+  /** Handles a handshake message, and ignores any other datagram. */
+  receive(data: Buffer, from: UdpEndpoint): void;
+  /** Resets the rate limits and drops expired half-open handshakes. Call once per second. */
+  tick(): void;
+};
+
+export function newAttemptId(): string {
+  return randomBytes(ID_BYTES).toString("hex");
+}
+
 /** Creates the dialer and listener sides of the handshake. */
-export function createHandshakes(state: TunnelState): Handshakes {
-  const { deps, sessions } = state;
-  const proofs = createCookies(deps.nowMs);
-  let hellosLeft = HELLOS_PER_SECOND;
+export function createNoiseHandshakes(state: TunnelState): NoiseHandshakes {
+  let identity: NoiseIdentity | undefined;
+  const context: Context = {
+    state,
+    identity: (tls) => {
+      if (identity?.certificatePem !== tls.certificatePem) identity = createIdentity(tls);
+      return identity;
+    },
+    send: (type, id, parts, to) =>
+      state.deps.send(Buffer.concat([Buffer.of(type), Buffer.from(id, "hex"), ...parts]), to),
+  };
+  const dialer = createDialer(context);
+  const listener = createListener(context);
+  const handlers = new Map([
+    [COOKIE_REQUEST, listener.onCookieRequest],
+    [COOKIE, dialer.onCookie],
+    [INITIATION, listener.onInitiation],
+    [RESPONSE, dialer.onResponse],
+    [COMPLETION, listener.onCompletion],
+  ]);
+  return {
+    start: dialer.start,
+    receive: (data, from) => {
+      const handle = handlers.get(data[0] ?? 0);
+      const body = data.subarray(1 + ID_BYTES);
+      if (!handle || !state.tls || body.length < COOKIE_BYTES) return;
+      handle({ id: data.toString("hex", 1, 1 + ID_BYTES), body, from }, state.tls);
+    },
+    tick: listener.tick,
+  };
+}
 
-  const send = (message: Message, to: UdpEndpoint) =>
-    deps.send(Buffer.from(JSON.stringify(message)), to);
-  const peerOf = (id: string) => [...state.peers.values()].find((peer) => peer.nodeId === id);
+type Context = {
+  state: TunnelState;
+  identity(tls: TlsIdentity): NoiseIdentity;
+  send(type: number, id: string, parts: Buffer[], to: UdpEndpoint): void;
+};
+type Handler = (message: { id: string; body: Buffer; from: UdpEndpoint }, tls: TlsIdentity) => void;
 
-  const start = (peer: PeerState) => {
-    if (!peer.place) return;
-    const salt = randomBytes(16).toString("hex");
-    const fullMs = backOffMs(peer.failures, RETRY_MS_MIN, RETRY_MS_MAX);
-    const waitMs = withJitterMs(fullMs, deps.randomInt(0, 1_000) / 1_000);
-    peer.handshake = { salt, sentMs: deps.nowMs(), waitMs };
-    send({ type: "ask", salt, proof: NO_PROOF }, peer.place);
+const namesOf = (dialer: NodeId, listener: NodeId) => Buffer.from(`${dialer} ${listener}`);
+const prologueOf = (dialer: NodeId, listener: NodeId) =>
+  Buffer.from(KDF_LABELS.natTunnelPrologue(dialer, listener));
+
+function createDialer({ state, identity, send }: Context) {
+  const { deps } = state;
+  const placesOf = ({ place, publicPlace }: PeerState) =>
+    [place, publicPlace].filter((one) => one !== undefined);
+
+  const start = (peer: PeerState, id: string) => {
+    const parts = [Buffer.alloc(COOKIE_BYTES), namesOf(state.nodeId, peer.nodeId)];
+    for (const place of placesOf(peer)) send(COOKIE_REQUEST, id, parts, place);
   };
-  const onCookie = (salt: string, proof: string) => {
-    const { nodeId, tls } = state;
-    const peer = [...state.peers.values()].find(({ handshake }) => handshake?.salt === salt);
-    if (!peer?.handshake || peer.handshake.local || !peer.place || !tls) return;
-    const local = { pair: makeKeyPair(), number: sessions.choose() };
-    peer.handshake.local = local;
-    const offer: Offer = {
-      from: nodeId,
-      to: peer.nodeId,
-      key: local.pair.publicKey,
-      number: local.number,
-      salt,
-      proof,
-    };
-    send({ type: "hello", ...signMessage(HELLO, offer, tls) }, peer.place);
+  const onCookie: Handler = ({ id, body, from }, tls) => {
+    const peer = state.attempts.get(id);
+    const attempt = peer?.attempt;
+    // The first address that responds is used for the session.
+    const place = peer && placesOf(peer).find((one) => isSameEndpoint(one, from));
+    if (!attempt || attempt.place || !place) return;
+    const own = identity(tls);
+    const prologue = prologueOf(state.nodeId, peer.nodeId);
+    const noise = startNoise({ isInitiator: true, staticKeys: own.staticKeys, prologue });
+    const message = noise.write(NO_PAYLOAD);
+    if (!message) return;
+    attempt.place = place;
+    attempt.noise = { handshake: noise, identity: own };
+    attempt.sentMs = deps.nowMs();
+    const cookie = body.subarray(0, COOKIE_BYTES);
+    send(INITIATION, id, [cookie, message, namesOf(state.nodeId, peer.nodeId)], place);
   };
-  const onHello = (message: SignedMessage, from: UdpEndpoint) => {
-    const { nodeId, tls } = state;
-    const offer = readJson(offers, message.signed);
-    const peer = offer && peerOf(offer.from);
-    if (!tls || !offer || !peer || peer.place || peer.isFar || offer.to !== nodeId) return;
-    if (offer.salt === peer.lastSalt) return;
-    if (!proofs.isTrue(offer.proof, from.toString("hex"), offer.salt)) return;
-    if (hellosLeft <= 0 || peer.hellos >= HELLOS_PER_PEER) return;
-    hellosLeft -= 1;
-    peer.hellos += 1;
-    if (verifySignedMessage(HELLO, message, { tls, shape: offers })?.nodeId !== peer.nodeId) return;
-    peer.lastSalt = offer.salt;
-    const local = { pair: makeKeyPair(), number: sessions.choose() };
-    const session = createSession(state, peer, offer, { ...local, place: from, isDialer: false });
-    if (!session) return;
-    if (peer.pending) sessions.delete(peer.pending);
-    peer.pending = session;
-    const reply: Offer = {
-      ...offer,
-      from: nodeId,
-      to: peer.nodeId,
-      key: local.pair.publicKey,
-      number: local.number,
-    };
-    send({ type: "welcome", ...signMessage(WELCOME, reply, tls) }, from);
+  const onResponse: Handler = ({ id, body }, tls) => {
+    const peer = state.attempts.get(id);
+    const attempt = peer?.attempt;
+    if (!peer || !attempt?.noise || !attempt.place) return;
+    const { handshake: noise, identity: own } = attempt.noise;
+    delete attempt.noise;
+    const remoteNumber = readIdentity(noise, body, peer, tls);
+    if (remoteNumber === undefined) return;
+    const number = state.sessions.choose();
+    const message = noise.write(own.payload(number));
+    if (!message) return;
+    const { place } = attempt;
+    const keys = noise.split();
+    setPendingSession(state, createSession(state, peer, { keys, number, remoteNumber, place }));
+    attempt.sentMs = deps.nowMs();
+    send(COMPLETION, id, [message], place);
   };
-  const onWelcome = (message: SignedMessage) => {
-    const { nodeId, tls } = state;
-    const offer = readJson(offers, message.signed);
-    const peer = offer && peerOf(offer.from);
-    if (!tls || !offer || !peer?.place || offer.to !== nodeId) return;
-    const { handshake, place } = peer;
-    if (!handshake?.local || handshake.salt !== offer.salt) return;
-    if (verifySignedMessage(WELCOME, message, { tls, shape: offers })?.nodeId !== peer.nodeId)
-      return;
-    delete peer.handshake;
-    const session = createSession(state, peer, offer, {
-      ...handshake.local,
-      place,
-      isDialer: true,
-    });
-    if (!session) return;
+  return { start, onCookie, onResponse };
+}
+
+function createListener({ state, identity, send }: Context) {
+  const { deps } = state;
+  const cookies = createCookies(deps.nowMs);
+  const halfOpen = new Map<string, HalfOpen>();
+  /** The initiations answered in the current second, by source address and in total. */
+  const answered = new Map<number, number>();
+  let answeredTotal = 0;
+
+  // Like WireGuard, stay silent unless the sender knows whom it is calling. The dialer relies on this too: at the
+  // dialer's site, another node may have the listener's private address.
+  const dialerOf = (names: Buffer) => {
+    const [dialer = "", listener] = names.toString().split(" ");
+    const peer = listener === state.nodeId ? state.peersById.get(dialer) : undefined;
+    return peer?.isDialer ? peer : undefined;
+  };
+  const onCookieRequest: Handler = ({ id, body, from }) => {
+    if (!dialerOf(body.subarray(COOKIE_BYTES))) return;
+    send(COOKIE, id, [Buffer.from(cookies.make(from.toString("hex"), id), "hex")], from);
+  };
+  const onInitiation: Handler = ({ id, body, from }, tls) => {
+    const peer = dialerOf(body.subarray(COOKIE_BYTES + PUBLIC_KEY_BYTES));
+    if (!peer || halfOpen.has(id)) return;
+    if (!cookies.isTrue(body.toString("hex", 0, COOKIE_BYTES), from.toString("hex"), id)) return;
+    const address = from.readUInt32BE(2);
+    const count = answered.get(address) ?? 0;
+    if (answeredTotal >= INITIATIONS_PER_SECOND || count >= INITIATIONS_PER_ADDRESS) return;
+    answeredTotal += 1;
+    answered.set(address, count + 1);
+    const own = identity(tls);
+    const prologue = prologueOf(peer.nodeId, state.nodeId);
+    const noise = startNoise({ isInitiator: false, staticKeys: own.staticKeys, prologue });
+    const number = state.sessions.choose();
+    const ephemeral = body.subarray(COOKIE_BYTES, COOKIE_BYTES + PUBLIC_KEY_BYTES);
+    const message = noise.read(ephemeral) && noise.write(own.payload(number));
+    if (!message) return;
+    const expiresMs = deps.nowMs() + HALF_OPEN_MS;
+    halfOpen.set(id, { peer, place: Buffer.from(from), noise, number, expiresMs });
+    send(RESPONSE, id, [message], from);
+  };
+  const onCompletion: Handler = ({ id, body, from }, tls) => {
+    const open = halfOpen.get(id);
+    if (!open || !isSameEndpoint(open.place, from)) return;
+    halfOpen.delete(id);
+    const { peer, noise, number, place } = open;
+    // The peer may have been removed since its initiation.
+    if (state.peers.get(peer.index) !== peer) return;
+    const remoteNumber = readIdentity(noise, body, peer, tls);
+    if (remoteNumber === undefined) return;
+    // The dialer has abandoned its earlier attempts, so a delayed completion must not replace this session.
+    for (const [otherId, other] of halfOpen) {
+      if (other.peer === peer && other.expiresMs <= open.expiresMs) halfOpen.delete(otherId);
+    }
+    const keys = noise.split();
+    const session = createSession(state, peer, { keys, number, remoteNumber, place });
     activateSession(state, session);
     sendPacket(state, session, KEEPALIVE);
   };
-  // Handles a peer's report that it does not know a session. The report is unauthenticated and could be forged, so it
-  // only starts a new handshake and never drops the existing session.
-  const onLost = (remoteNumber: number, from: UdpEndpoint) => {
-    for (const peer of state.peers.values()) {
-      const { session, handshake, place } = peer;
-      if (session?.remoteNumber !== remoteNumber || handshake || !place?.equals(from)) continue;
-      if (deps.nowMs() - session.createdMs >= RETRY_MS_MIN) start(peer);
-    }
+  const tick = () => {
+    answered.clear();
+    answeredTotal = 0;
+    const nowMs = deps.nowMs();
+    for (const [id, { expiresMs }] of halfOpen) if (nowMs >= expiresMs) halfOpen.delete(id);
   };
+  return { onCookieRequest, onInitiation, onCompletion, tick };
+}
 
-  return {
-    start,
-    receive: (data, from) => {
-      if (data.length > MESSAGE_BYTES_MAX) return;
-      const message = readJson(messages, data.toString());
-      if (!message) return;
-      if (message.type === undefined) onLost(message.lost, from);
-      else if (message.type === "ask") {
-        const { salt } = message;
-        send({ type: "may", salt, proof: proofs.make(from.toString("hex"), salt) }, from);
-      } else if (message.type === "may") onCookie(message.salt, message.proof);
-      else if (message.type === "hello") onHello(message, from);
-      else onWelcome(message);
-    },
-    reportLost: (sessionNumber, to) => send({ lost: sessionNumber }, to),
-    resetLimit: () => {
-      hellosLeft = HELLOS_PER_SECOND;
-    },
-    tickPeer: (peer, nowMs) => {
-      peer.hellos = 0;
-      const { session, handshake } = peer;
-      if (!peer.place) return;
-      if (handshake) {
-        if (nowMs - handshake.sentMs < handshake.waitMs) return;
-        peer.failures += 1;
-        start(peer);
-      } else if (!session || !isAlive(state, session) || nowMs - session.createdMs >= REKEY_MS) {
-        start(peer);
-      }
-    },
-  };
+/** Reads the message with the peer's static key. Returns its session number if the message authenticates `peer`. */
+function readIdentity(
+  noise: NoiseHandshake,
+  message: Buffer,
+  { nodeId }: PeerState,
+  tls: TlsIdentity,
+): number | undefined {
+  const payload = noise.read(message);
+  return payload && verifyPayload(payload, { nodeId, staticKey: noise.remoteKey() }, tls);
 }

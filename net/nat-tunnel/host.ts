@@ -11,13 +11,14 @@ import { ClusterError } from "../../core/errors.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { commandRunner } from "../mesh/backends/backend.ts";
 import { NAT_TUNNEL_DEVICE, NAT_TUNNEL_SUBNETS, natTunnelAddress } from "../mesh/plan/names.ts";
-import type { UdpEndpoint } from "./sessions.ts";
+import { REMOTE_BYTES, type UdpEndpoint } from "./sessions.ts";
 
 const AF_INET = 2;
 const SOCK_DGRAM_NONBLOCK_CLOEXEC = 0x80802;
 const SOL_SOCKET = 1;
 const SO_RCVBUF = 8;
 const IPPROTO_IP = 0;
+const IP_PKTINFO = 8;
 const IP_MTU_DISCOVER = 10;
 const IP_PMTUDISC_DONT = 0;
 const SOCKET_BUFFER_BYTES = 4 * 1_024 * 1_024;
@@ -75,9 +76,8 @@ export async function openTunnelHost(options: TunnelHostOptions): Promise<Tunnel
   }
   const received = Buffer.alloc(PACKET_BYTES_MAX);
   const written = Buffer.alloc(PACKET_BYTES_MAX);
-  const [from, to] = [Buffer.alloc(16), Buffer.alloc(16)];
-  to.writeUInt16LE(AF_INET, 0);
-  const length = Buffer.alloc(4);
+  const [incoming, outgoing] = [createMessage(), createMessage()];
+  const from = Buffer.alloc(REMOTE_BYTES + 4);
   const own = natTunnelAddress(options.index);
   let isGone = false;
   return {
@@ -94,20 +94,24 @@ export async function openTunnelHost(options: TunnelHostOptions): Promise<Tunnel
         options.fromHost(received.subarray(0, count));
       }
       for (let n = 0; n < BATCH; n++) {
-        length.writeUInt32LE(from.length);
-        const count = Number(
-          c.recvfrom(socket, ptr(received), BigInt(received.length), 0, ptr(from), ptr(length)),
-        );
+        incoming.setLengths(PACKET_BYTES_MAX, true);
+        const count = Number(c.recvmsg(socket, incoming.pointer, 0));
         if (count < 0) break;
-        // Bytes 2 to 7 of a sockaddr_in are the port and address.
-        options.fromNet(received.subarray(0, count), from.subarray(2, 8));
+        incoming.remote.copy(from);
+        incoming.local.copy(from, REMOTE_BYTES);
+        options.fromNet(incoming.data.subarray(0, count), from);
       }
       return true;
     },
     // Sending never blocks: packets are dropped if the socket buffer is full.
     send: (data, place) => {
-      place.copy(to, 2);
-      c.sendto(socket, ptr(data), BigInt(data.length), 0, ptr(to), to.length);
+      place.copy(outgoing.remote);
+      // Reply from the address that was called. The kernel would choose the route's source address, and the caller's
+      // NAT would drop a reply from there.
+      const hasLocal = place.length > REMOTE_BYTES;
+      if (hasLocal) place.copy(outgoing.local, 0, REMOTE_BYTES);
+      outgoing.setLengths(data.copy(outgoing.data), hasLocal);
+      c.sendmsg(socket, outgoing.pointer, 0);
     },
     deliver: (write) => {
       const count = write(written);
@@ -121,9 +125,44 @@ export async function openTunnelHost(options: TunnelHostOptions): Promise<Tunnel
   };
 }
 
+/**
+ * Allocates a `struct msghdr` together with the structures that it points to: an iovec, a sockaddr_in, an IP_PKTINFO
+ * control message and the data. Their layout is the same on x86-64 and arm64.
+ */
+function createMessage() {
+  const [iovec, name, control, data] = [56, 72, 88, 120];
+  const controlBytes = data - control;
+  const memory = Buffer.from(new ArrayBuffer(data + PACKET_BYTES_MAX));
+  const pointer = ptr(memory);
+  const point = (field: number, target: number) =>
+    memory.writeBigUInt64LE(BigInt(pointer + target), field);
+  point(0, name); // msg_name
+  memory.writeUInt32LE(control - name, 8); // msg_namelen
+  point(16, iovec); // msg_iov
+  memory.writeUInt32LE(1, 24); // msg_iovlen
+  point(32, control); // msg_control
+  point(iovec, data); // iov_base
+  memory.writeUInt16LE(AF_INET, name);
+  memory.writeUInt32LE(28, control); // cmsg_len
+  memory.writeInt32LE(IPPROTO_IP, control + 8);
+  memory.writeInt32LE(IP_PKTINFO, control + 12);
+  return {
+    pointer,
+    /** sin_port and sin_addr. */
+    remote: memory.subarray(name + 2, name + 2 + REMOTE_BYTES),
+    /** ipi_spec_dst: the local address. */
+    local: memory.subarray(control + 20, control + 24),
+    data: memory.subarray(data),
+    setLengths: (dataBytes: number, hasControl: boolean) => {
+      memory.writeUInt32LE(dataBytes, iovec + 8); // iov_len
+      memory.writeUInt32LE(hasControl ? controlBytes : 0, 40); // msg_controllen
+    },
+  };
+}
+
 /** Encodes a UDP endpoint as in sockaddr_in: the port, then the address. */
 export function udpEndpointOf(address: string, port: number): UdpEndpoint {
-  const place = Buffer.alloc(6);
+  const place = Buffer.alloc(REMOTE_BYTES);
   place.writeUInt16BE(port, 0);
   place.writeUInt32BE(parseIpv4(address) ?? 0, 2);
   return place;
@@ -206,6 +245,8 @@ function openSocket(c: Libc, port: number): number {
   // Allow fragmentation, because many routers drop oversized packets without sending an ICMP error.
   size.writeInt32LE(IP_PMTUDISC_DONT);
   c.setsockopt(socket, IPPROTO_IP, IP_MTU_DISCOVER, ptr(size), size.length);
+  size.writeInt32LE(1);
+  c.setsockopt(socket, IPPROTO_IP, IP_PKTINFO, ptr(size), size.length);
   const address = Buffer.alloc(16);
   address.writeUInt16LE(AF_INET, 0);
   address.writeUInt16BE(port, 2);
@@ -225,8 +266,8 @@ function loadLibc() {
     ioctl: { args: [i32, u64, pointer], returns: i32 },
     poll: { args: [pointer, u64, i32], returns: i32 },
     read: { args: [i32, pointer, u64], returns: i64 },
-    recvfrom: { args: [i32, pointer, u64, i32, pointer, pointer], returns: i64 },
-    sendto: { args: [i32, pointer, u64, i32, pointer, u32], returns: i64 },
+    recvmsg: { args: [i32, pointer, i32], returns: i64 },
+    sendmsg: { args: [i32, pointer, i32], returns: i64 },
     setsockopt: { args: [i32, i32, i32, pointer, u32], returns: i32 },
     socket: { args: [i32, i32, i32], returns: i32 },
     write: { args: [i32, pointer, u64], returns: i64 },

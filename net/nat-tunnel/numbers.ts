@@ -3,8 +3,9 @@
  * There are 32,768 numbers, and each peer uses at most four. If they run out, several sessions share a number, and the
  * receiver tries to decrypt with each.
  */
+import { isSameEndpoint } from "./sessions.ts";
 
-/** Session numbers have the top bit set, which distinguishes packets from JSON handshake messages. */
+/** Session numbers have the top bit set, which distinguishes packets from handshake messages. */
 export const SESSION_NUMBER_MIN = 0x8000;
 export const SESSION_NUMBER_MAX = 0xffff;
 /**
@@ -48,7 +49,7 @@ export function createSessionRegistry<Held extends { number: number; place: Buff
     having: (number, place) => {
       const some = held.get(number) ?? [];
       if (some.length < 2) return some;
-      const isFrom = (one: Held) => Number(one.place.equals(place));
+      const isFrom = (one: Held) => Number(isSameEndpoint(one.place, place));
       return some.toSorted((a, b) => isFrom(b) - isFrom(a));
     },
     all: () => [...held.values()].flat(),

@@ -1,6 +1,6 @@
 /**
- * Relays packets between two nodes behind different NATs, through a publicly reachable node (the listener) to which
- * both have a tunnel.
+ * Relays packets between two nodes that cannot dial each other, through a publicly reachable node (the listener) that
+ * both have dialed.
  *
  * A relayed packet starts with the byte RELAY_MARKER and a two-byte node index. The index is the destination in packets
  * sent to the listener, and the source in packets sent by it. The listener decrypts each packet and encrypts it again
@@ -34,8 +34,10 @@ export function routePacket(state: TunnelState, sender: PeerState, packet: Buffe
   if (packet.length <= RELAY_HEADER_BYTES) return;
   const other = state.peers.get(packet.readUInt16BE(1));
   const inner = packet.subarray(RELAY_HEADER_BYTES);
-  if (!sender.place) sendWithHeader(state, other?.session, sender.index, inner);
-  else if (other?.isFar) {
+  if (sender.isDialer) {
+    // Forward only to another dialer. A listener would take the packet for a request to relay it.
+    if (other?.isDialer) sendWithHeader(state, other.session, sender.index, inner);
+  } else if (other?.mayBeRelayed) {
     noteRelayReply(state, other, sender);
     state.deps.deliver(other.index, inner);
   }

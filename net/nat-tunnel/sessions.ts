@@ -4,8 +4,11 @@
  */
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
+import type { NoiseIdentity } from "./identity.ts";
+import type { LegacyKeys } from "./legacy-handshake.ts";
+import type { NoiseHandshake } from "./noise.ts";
 import type { SessionRegistry } from "./numbers.ts";
-import { deriveSessionKeys, createOpener, createSealer, type KeyPair } from "./seal.ts";
+import { createOpener, createSealer, type SessionKeys } from "./seal.ts";
 
 /** A session is considered down after this long without a packet, which is two unanswered keepalives. */
 const IDLE_TIMEOUT_MS = 45_000;
@@ -18,16 +21,29 @@ const REPLACED_GRACE_MS = 30_000;
 /** A packet without payload is a keepalive. */
 export const KEEPALIVE = Buffer.alloc(0);
 
-/** An IPv4 address and UDP port, as 6 bytes. */
+/**
+ * A remote UDP port and IPv4 address, as 6 bytes. The source of a received datagram has 4 more bytes: the local address
+ * that the datagram was sent to. A datagram sent to such an endpoint leaves from that address.
+ */
 export type UdpEndpoint = Buffer;
+export const REMOTE_BYTES = 6;
 
+/** Compares the remote ports and addresses. */
+export function isSameEndpoint(one: UdpEndpoint, other: UdpEndpoint): boolean {
+  return one.compare(other, 0, REMOTE_BYTES, 0, REMOTE_BYTES) === 0;
+}
+
+/** See `NatTunnelPlanPeer` for the flags. */
 export type TunnelPeer = {
   nodeId: NodeId;
   index: number;
-  /** The address that the peer listens on. Absent if the peer is behind NAT. */
+  /** The peer's data path address and tunnel port. Set if this node dials the peer. */
   place?: UdpEndpoint;
-  /** True if both this node and the peer are behind NAT, so that a third node must relay their packets. */
-  isFar?: boolean;
+  /** The peer's advertised address, which is dialed too. */
+  publicPlace?: UdpEndpoint;
+  isDialer?: boolean;
+  mayBeRelayed?: boolean;
+  requiresNoise?: boolean;
 };
 
 export type TunnelDeps = {
@@ -52,26 +68,29 @@ export type Session = {
   receivedMs: number;
   sentMs: number;
   expiresMs: number;
+  /** True if the legacy handshake produced the keys. */
+  isLegacy: boolean;
 };
 
-/** This node's ephemeral key pair and chosen session number for one handshake. */
-export type LocalKeys = { pair: KeyPair; number: number };
+/** A dialer's handshake in progress. */
+export type Attempt = {
+  id: string;
+  /** When the last message was sent, and how long to wait for its response. */
+  sentMs: number;
+  waitMs: number;
+  /** The address whose cookie arrived first. That cookie also selects the protocol, `noise` or `legacy`. */
+  place?: UdpEndpoint;
+  noise?: { handshake: NoiseHandshake; identity: NoiseIdentity };
+  legacy?: LegacyKeys;
+};
 
 export type PeerState = TunnelPeer & {
   session?: Session;
   /** The replaced session, kept for packets in flight. */
   previous?: Session;
-  /**
-   * The session created by the peer's last `hello` handshake message. It becomes the current session when the first
-   * packet encrypted with it arrives.
-   */
+  /** A new session, which becomes the current session when the peer's first packet in it arrives. */
   pending?: Session;
-  /** The salt of the peer's last `hello` handshake message, used to ignore duplicates of that message. */
-  lastSalt?: string;
-  /** The number of this peer's `hello` handshake messages verified in the current second, for rate limiting. */
-  hellos: number;
-  /** The outgoing handshake in progress. `local` is set once the hello has been sent. */
-  handshake?: { salt: string; sentMs: number; waitMs: number; local?: LocalKeys };
+  attempt?: Attempt;
   /** The number of consecutive handshakes that timed out. */
   failures: number;
   /** The relay in use for a peer behind another NAT. */
@@ -91,38 +110,59 @@ export type TunnelState = {
   tls?: TlsIdentity;
   /** The tunnel's peers, keyed by node index. */
   peers: Map<number, PeerState>;
+  peersById: Map<NodeId, PeerState>;
+  /** The peers that have a handshake in progress, keyed by the ID of the attempt. */
+  readonly attempts: Map<string, PeerState>;
 };
 
-/** Derives the keys of a session and registers it. Returns undefined if the peer's public key is invalid. */
+/** Creates and registers a session. */
 export function createSession(
   state: TunnelState,
   peer: PeerState,
-  remote: { key: string; salt: string; number: number },
-  local: LocalKeys & { place: UdpEndpoint; isDialer: boolean },
-): Session | undefined {
-  // Both node IDs go into the key derivation, so no third node can present the keys as its own.
-  const names = local.isDialer ? [state.nodeId, peer.nodeId] : [peer.nodeId, state.nodeId];
-  const keys = deriveSessionKeys(local.pair, remote.key, [remote.salt, ...names].join(" "));
-  if (!keys) return undefined;
-  const [sendKey, receiveKey] = local.isDialer
-    ? [keys.ofDialer, keys.ofListener]
-    : [keys.ofListener, keys.ofDialer];
+  agreed: Pick<Session, "number" | "remoteNumber" | "place"> & {
+    keys: SessionKeys;
+    isLegacy?: boolean;
+  },
+): Session {
+  const { keys, number, remoteNumber, isLegacy = false } = agreed;
   const nowMs = state.deps.nowMs();
   const session: Session = {
     peer,
-    number: local.number,
-    remoteNumber: remote.number,
-    seal: createSealer(sendKey, remote.number),
-    open: createOpener(receiveKey),
+    number,
+    remoteNumber,
+    seal: createSealer(keys.send, remoteNumber),
+    open: createOpener(keys.receive),
     // Copied because the caller may reuse the buffer for the next packet's address.
-    place: Buffer.from(local.place),
+    place: Buffer.from(agreed.place),
     createdMs: nowMs,
     receivedMs: nowMs,
     sentMs: nowMs,
     expiresMs: nowMs + SESSION_LIFETIME_MS,
+    isLegacy,
   };
   state.sessions.add(session);
   return session;
+}
+
+export function setPendingSession(state: TunnelState, session: Session): void {
+  const { peer } = session;
+  if (peer.pending) state.sessions.delete(peer.pending);
+  peer.pending = session;
+}
+
+export function endAttempt(state: TunnelState, peer: PeerState): void {
+  if (peer.attempt) state.attempts.delete(peer.attempt.id);
+  delete peer.attempt;
+}
+
+/** Returns true for a session from the legacy handshake with a peer that has since been upgraded. */
+export function isOutdated({ isLegacy, peer }: Session): boolean {
+  return isLegacy && peer.requiresNoise === true;
+}
+
+/** Lets the session expire after a grace period for packets in flight. */
+export function retireSession({ deps }: TunnelState, session: Session): void {
+  session.expiresMs = Math.min(session.expiresMs, deps.nowMs() + REPLACED_GRACE_MS);
 }
 
 /** Makes the session the peer's current one. The replaced session expires after a grace period. */
@@ -131,11 +171,12 @@ export function activateSession(state: TunnelState, session: Session): void {
   if (peer.previous) state.sessions.delete(peer.previous);
   if (peer.session) {
     peer.previous = peer.session;
-    const graceEndMs = state.deps.nowMs() + REPLACED_GRACE_MS;
-    peer.previous.expiresMs = Math.min(peer.previous.expiresMs, graceEndMs);
+    retireSession(state, peer.previous);
   }
   peer.session = session;
+  if (peer.pending && peer.pending !== session) state.sessions.delete(peer.pending);
   delete peer.pending;
+  endAttempt(state, peer);
   peer.failures = 0;
 }
 

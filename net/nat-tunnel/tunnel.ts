@@ -11,13 +11,18 @@
  */
 import type { NodeId } from "../../core/ids.ts";
 import type { TlsIdentity } from "../pki/identity.ts";
-import { createHandshakes, type Handshakes } from "./handshake.ts";
+import { createHandshakes, type Handshakes } from "./dialing.ts";
 import { createSessionRegistry, SESSION_NUMBER_MIN } from "./numbers.ts";
 import { routePacket, sendThroughRelay } from "./relay.ts";
 import { sessionNumberOf } from "./seal.ts";
 import {
   activateSession,
+  endAttempt,
   isAlive,
+  isOutdated,
+  isSameEndpoint,
+  type PeerState,
+  retireSession,
   KEEPALIVE,
   type TunnelPeer,
   type TunnelDeps,
@@ -44,13 +49,26 @@ export type NatTunnel = {
   tick(): void;
   /** Returns the indexes of the nodes that have a live session. */
   open(): number[];
+  /** Returns the indexes of the nodes whose live session comes from the legacy handshake. */
+  legacy(): number[];
 };
 
 /** Creates a tunnel endpoint without peers. */
 export function createNatTunnel(deps: TunnelDeps): NatTunnel {
   const sessions = createSessionRegistry<Session>(deps.randomInt);
-  const state: TunnelState = { deps, sessions, nodeId: "", peers: new Map() };
+  const state: TunnelState = {
+    deps,
+    sessions,
+    nodeId: "",
+    peers: new Map(),
+    peersById: new Map(),
+    attempts: new Map(),
+  };
   const handshakes = createHandshakes(state);
+  const liveSessions = () =>
+    [...state.peers.values()].flatMap(({ session }) =>
+      session && isAlive(state, session) ? [session] : [],
+    );
 
   return {
     setPeers: (plan, identity) => {
@@ -60,13 +78,14 @@ export function createNatTunnel(deps: TunnelDeps): NatTunnel {
     },
     fromHost: (index, packet) => {
       const peer = state.peers.get(index);
-      if (peer?.isFar) sendThroughRelay(state, peer, packet);
-      else if (peer?.session) sendPacket(state, peer.session, packet);
+      if (!peer) return;
+      const { session, mayBeRelayed } = peer;
+      if (session && (!mayBeRelayed || isAlive(state, session))) sendPacket(state, session, packet);
+      else if (mayBeRelayed) sendThroughRelay(state, peer, packet);
     },
     fromNet: (data, from) => receive(state, handshakes, data, from),
     tick: () => {
       const nowMs = deps.nowMs();
-      handshakes.resetLimit();
       for (const session of sessions.all()) {
         if (nowMs < session.expiresMs) continue;
         sessions.delete(session);
@@ -77,13 +96,11 @@ export function createNatTunnel(deps: TunnelDeps): NatTunnel {
         if (peer.place && session && nowMs - session.sentMs >= KEEPALIVE_MS) {
           sendPacket(state, session, KEEPALIVE);
         }
-        handshakes.tickPeer(peer, nowMs);
       }
+      handshakes.tick();
     },
-    open: () =>
-      [...state.peers.values()].flatMap(({ index, session }) =>
-        session && isAlive(state, session) ? [index] : [],
-      ),
+    open: () => liveSessions().map(({ peer }) => peer.index),
+    legacy: () => liveSessions().flatMap(({ peer, isLegacy }) => (isLegacy ? [peer.index] : [])),
   };
 }
 
@@ -94,18 +111,14 @@ function replacePeers(
 ): void {
   const before = state.peers;
   state.peers = new Map(
-    peers.map((peer) => {
-      const known = before.get(peer.index);
-      const isSame =
-        known?.nodeId === peer.nodeId &&
-        known.isFar === peer.isFar &&
-        (known.place && peer.place ? known.place.equals(peer.place) : known.place === peer.place);
-      return [peer.index, isSame ? known : { ...peer, failures: 0, hellos: 0 }];
-    }),
+    peers.map((peer) => [peer.index, updatePeer(before.get(peer.index), peer)]),
   );
   const kept = new Set(state.peers.values());
+  state.peersById = new Map([...kept].map((peer) => [peer.nodeId, peer]));
+  for (const peer of before.values()) if (!kept.has(peer)) endAttempt(state, peer);
   for (const session of state.sessions.all()) {
     if (!kept.has(session.peer)) state.sessions.delete(session);
+    else if (isOutdated(session)) retireSession(state, session);
   }
   for (const peer of kept) {
     peer.failures = 0;
@@ -114,6 +127,20 @@ function replacePeers(
     if (peer.session) sendPacket(state, peer.session, KEEPALIVE);
     else handshakes.start(peer);
   }
+}
+
+/** Keeps the peer's state unless its identity, its role or the address of its session has changed. */
+function updatePeer(known: PeerState | undefined, peer: TunnelPeer): PeerState {
+  const { place, publicPlace, isDialer, mayBeRelayed = false, requiresNoise = false } = peer;
+  const dialed = known?.place && (known.session?.place ?? known.place);
+  const isSamePlace = dialed
+    ? [place, publicPlace].some((one) => one?.equals(dialed))
+    : place === undefined;
+  if (known?.nodeId !== peer.nodeId || known.isDialer !== isDialer || !isSamePlace) {
+    return { ...peer, failures: 0 };
+  }
+  delete known.publicPlace;
+  return Object.assign(known, peer, { mayBeRelayed, requiresNoise });
 }
 
 function receive(
@@ -136,7 +163,8 @@ function receive(
   if (!session || !opened) {
     // No session can decrypt the packet, probably because this agent has restarted. Tell the sender that its session is
     // unknown, so that it starts a new handshake.
-    if (!candidates.some(({ place }) => place.equals(from))) handshakes.reportLost(number, from);
+    if (!candidates.some(({ place }) => isSameEndpoint(place, from)))
+      handshakes.reportLost(number, from);
     return;
   }
   const { packet, isNewest } = opened;

@@ -25,8 +25,8 @@ export type NatTunnelOutput =
   | { type: "failed"; message: string }
   /** The tun device was missing or misconfigured and has been restored. */
   | { type: "repaired" }
-  /** The indexes of the peers that currently have a live session. */
-  | { type: "open"; indexes: number[] };
+  /** The indexes of the peers that have a live session, and of those among them that used the legacy handshake. */
+  | { type: "open"; indexes: number[]; legacy: number[] };
 
 const TICK_MS = 1_000;
 /** The interval for checking and repairing the tun device. */
@@ -41,7 +41,7 @@ const TIME_SLICE_MS = 20;
 /** Runs the NAT tunnel worker in the current thread. Call once, from the worker's entry file. */
 export function startNatTunnelWorker(): void {
   let isStopped = false;
-  let running: { passage: ReturnType<typeof createNatTunnel>; done: Promise<void> } | undefined;
+  let running: { tunnel: ReturnType<typeof createNatTunnel>; done: Promise<void> } | undefined;
 
   const start = (plan: NatTunnelPlan) => {
     const { address, dataPathPort: port } = plan;
@@ -52,7 +52,7 @@ export function startNatTunnelWorker(): void {
       return writer;
     };
     let host: Awaited<ReturnType<typeof openTunnelHost>> | undefined;
-    const passage = createNatTunnel({
+    const tunnel = createNatTunnel({
       send: (data, to) => host?.send(data, to),
       deliver: (index, packet) => host?.deliver((into) => writerOf(index)(packet, into)),
       nowMs: () => performance.now(),
@@ -65,9 +65,9 @@ export function startNatTunnelWorker(): void {
         mtu: plan.mtu,
         fromHost: (outer) => {
           const inner = innerPacket(outer, { address, port });
-          if (inner) passage.fromHost(inner.index, inner.packet);
+          if (inner) tunnel.fromHost(inner.index, inner.packet);
         },
-        fromNet: passage.fromNet,
+        fromNet: tunnel.fromNet,
       });
     const run = async () => {
       host = await open();
@@ -85,11 +85,11 @@ export function startNatTunnelWorker(): void {
           }
         }
         if (turnMs - tickedMs >= TICK_MS) {
-          passage.tick();
+          tunnel.tick();
           tickedMs = turnMs;
-          const indexes = passage.open();
-          if (told !== indexes.join()) server.notify({ type: "open", indexes });
-          told = indexes.join();
+          const live = { indexes: tunnel.open(), legacy: tunnel.legacy() };
+          if (told !== JSON.stringify(live)) server.notify({ type: "open", ...live });
+          told = JSON.stringify(live);
         }
         let isBusy = host.wait(WAIT_MS);
         while (isBusy && performance.now() - turnMs < TIME_SLICE_MS) isBusy = host.wait(0);
@@ -106,7 +106,7 @@ export function startNatTunnelWorker(): void {
         host?.close();
         host = undefined;
       });
-    return { passage, done };
+    return { tunnel, done };
   };
 
   const server = serveWorker<NatTunnelInput, NatTunnelResponse, NatTunnelOutput>(async (input) => {
@@ -114,11 +114,12 @@ export function startNatTunnelWorker(): void {
       const { plan, tls } = input;
       running ??= start(plan);
       const port = natTunnelPort(plan.dataPathPort);
-      const peers = plan.peers.map(({ address, ...peer }) => ({
+      const peers = plan.peers.map(({ address, publicAddr, ...peer }) => ({
         ...peer,
         ...(address === undefined ? {} : { place: udpEndpointOf(address, port) }),
+        ...(publicAddr === undefined ? {} : { publicPlace: udpEndpointOf(publicAddr, port) }),
       }));
-      running.passage.setPeers({ nodeId: plan.nodeId, peers }, tls);
+      running.tunnel.setPeers({ nodeId: plan.nodeId, peers }, tls);
       return undefined;
     }
     assert(!isStopped, "The NAT tunnel is already stopped");

@@ -111,6 +111,8 @@ const description = z
     cut: shortText.exactOptional(),
     behind: shortText.exactOptional(),
     isLetThrough: z.boolean().exactOptional(),
+    hasNoiseTunnel: z.boolean().exactOptional(),
+    publicAddr: shortText.exactOptional(),
   } satisfies Fields<NodeDescription>)
   .transform(boundDescription);
 

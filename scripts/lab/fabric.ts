@@ -9,6 +9,10 @@
  *
  *   hosts  eth0 10.77.0.i/24 ─ site (bridge) 10.77.0.1 (namespace nat) n0 192.168.77.200 ─ sw
  *
+ * or into a cloud's private network, whose gateway maps public addresses one to one ({@link makeCloud}):
+ *
+ *   hosts  eth0 10.66.0.i/24 ─ vpc (bridge) 10.66.0.254 (namespace cld) c0 192.168.77.201, 192.168.77.(100 + i) ─ sw
+ *
  * All links are created inside namespaces, never in the machine's own, and no route leads out of the lab. The client
  * is deliberately on another subnet: a data path with an asymmetric return route would work for a neighbour but fails
  * for this client. Hosts use strict reverse path filtering. They start with ip_forward=0, so that dockerd enables
@@ -34,8 +38,10 @@ export const NAT_ADDRESS = "192.168.77.200";
 type Switch = { part: string; bridge: string; gateway: string };
 const OPEN_SWITCH: Switch = { part: "fab", bridge: "sw", gateway: ROUTER_ADDRESS };
 const NAT_SWITCH: Switch = { part: "nat", bridge: "site", gateway: "10.77.0.1" };
+const CLOUD_SWITCH: Switch = { part: "cld", bridge: "vpc", gateway: "10.66.0.254" };
 
 function switchOf(address: string): Switch {
+  if (address.startsWith("10.66.0.")) return CLOUD_SWITCH;
   return address.startsWith("10.77.0.") ? NAT_SWITCH : OPEN_SWITCH;
 }
 
@@ -62,7 +68,8 @@ export async function listNamespaces(lab: string): Promise<string[]> {
     .map((line) => line.split(" ")[0] ?? "")
     .filter(
       (name) =>
-        name.startsWith(`${lab}-`) && /^(fab|rtr|cli|nat|h\d+)$/.test(name.slice(lab.length + 1)),
+        name.startsWith(`${lab}-`) &&
+        /^(fab|rtr|cli|nat|cld|h\d+)$/.test(name.slice(lab.length + 1)),
     );
 }
 
@@ -159,6 +166,42 @@ export async function makeNat(lab: string): Promise<void> {
   await ip(lab, "fab", ["link set pnat master sw", "link set pnat up"]);
 }
 
+/** Returns the public address that the cloud's gateway maps to a host. */
+export function mappedAddress(index: number): string {
+  return hostAddress(100 + index);
+}
+
+/**
+ * Creates a cloud gateway that maps a public address to each host in `mapped`. The other hosts share one address for
+ * outbound connections. Hosts reach each other's public addresses through the gateway, but not their own.
+ */
+export async function makeCloud(lab: string, mapped: readonly number[]): Promise<void> {
+  await run(["ip", "netns", "add", `${lab}-cld`]);
+  await ip(lab, "cld", [
+    "link set lo up",
+    "link add vpc type bridge",
+    `addr add ${CLOUD_SWITCH.gateway}/24 dev vpc`,
+    "link set vpc up",
+    `link add c0 type veth peer name pcld netns ${lab}-fab`,
+    "link set c0 up",
+    "addr add 192.168.77.201/24 dev c0",
+    ...mapped.map((index) => `addr add ${mappedAddress(index)}/24 dev c0`),
+    `route add default via ${ROUTER_ADDRESS}`,
+  ]);
+  const each = (rule: (local: string, outside: string) => string) =>
+    mapped.map((index) => `${rule(`10.66.0.${index}`, mappedAddress(index))};`).join(" ");
+  const rules = `
+table ip nat {
+  chain self { type filter hook prerouting priority -300; ${each((local, outside) => `ip saddr ${local} ip daddr ${outside} drop`)} }
+  chain in { type nat hook prerouting priority -100; ${each((local, outside) => `ip daddr ${outside} dnat to ${local}`)} }
+  chain public { ${each((local, outside) => `ip saddr ${local} snat to ${outside}`)} ip saddr 10.66.0.0/24 snat to 192.168.77.201; }
+  chain out { type nat hook postrouting priority 100; oifname "c0" jump public; ct status dnat jump public; }
+}`;
+  await run([...inNamespace(lab, "cld"), "sysctl", "-qw", "net.ipv4.ip_forward=1"]);
+  await run([...inNamespace(lab, "cld"), "nft", "-f", "-"], { stdin: rules });
+  await ip(lab, "fab", ["link set pcld master sw", "link set pcld up"]);
+}
+
 /** Forwards a TCP port of the NAT router to a host behind it. */
 export async function letThroughNat(lab: string, port: number, address: string): Promise<void> {
   const rules = `
@@ -186,7 +229,7 @@ export async function replugHost(lab: string, index: number, address: string): P
 /** Deletes a host's network namespace and link. With {@link remakeHost}, this simulates a power failure. */
 export async function dropHost(lab: string, index: number): Promise<void> {
   // The kernel destroys a namespace asynchronously. Delete the veth now, so that its name is free for the new one.
-  for (const { part } of [OPEN_SWITCH, NAT_SWITCH]) {
+  for (const { part } of [OPEN_SWITCH, NAT_SWITCH, CLOUD_SWITCH]) {
     await tryRun(["ip", "-n", `${lab}-${part}`, "link", "del", `p${index}`]);
   }
   await run(["ip", "netns", "del", `${lab}-h${index}`]);

@@ -108,6 +108,8 @@ export type Host = {
   setAddress(address: string): Promise<void>;
   /** Moves the host behind the NAT router that `Lab.startNat` created. */
   moveBehindNat(): Promise<void>;
+  /** Moves the host into the private network that `Lab.startCloud` created. */
+  moveToCloud(): Promise<void>;
   /** Simulates a power failure: all processes and kernel state are lost, and the disk is kept. */
   powerOff(): Promise<void>;
   /** Boots the host with its old disk. The caller starts the engine and the agent. */
@@ -401,6 +403,10 @@ export function makeHost(lab: LabPlace, index: number): Host {
     },
     moveBehindNat: async () => {
       address = `10.77.0.${index}`;
+      await replugHost(lab.name, index, address);
+    },
+    moveToCloud: async () => {
+      address = `10.66.0.${index}`;
       await replugHost(lab.name, index, address);
     },
     powerOff: async () => {

@@ -20,6 +20,7 @@ import {
   listNamespaces,
   makeFabric,
   letThroughNat,
+  makeCloud,
   makeNat,
   namespacePath,
   removeFabric,
@@ -75,6 +76,8 @@ export type Lab = {
   client: Client;
   /** Creates a NAT router. `Host.moveBehindNat` moves hosts behind it. */
   startNat(): Promise<void>;
+  /** Creates a cloud gateway with a public address for each host in `mapped`. See `Host.moveToCloud`. */
+  startCloud(mapped: readonly number[]): Promise<void>;
   setNatLink(state: "up" | "down"): Promise<void>;
   /** Forwards a TCP port of the NAT router to a host behind it. */
   letThroughNat(port: number, address: string): Promise<void>;
@@ -259,6 +262,7 @@ function labAt(dir: string, state: LabState): Lab {
     },
     client,
     startNat: () => makeNat(name),
+    startCloud: (mapped) => makeCloud(name, mapped),
     letThroughNat: (port, address) => letThroughNat(name, port, address),
     setNatLink: (state) => setNatLink(name, state),
     down: async () => {

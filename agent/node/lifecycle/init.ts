@@ -1,7 +1,13 @@
 /** Starts a single-manager cluster, either new or from a backup. */
 import { join } from "node:path";
 import type { NodeId } from "../../../core/ids.ts";
-import { chooseAddresses, formatHostPort, localAddresses, orNothing } from "../../host/address.ts";
+import {
+  chooseAddresses,
+  formatHostPort,
+  localAddresses,
+  orNothing,
+  withLocalDataPath,
+} from "../../host/address.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { sealInitialProposal, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
@@ -28,7 +34,7 @@ export async function initCluster(
   request: InitRequest,
 ): Promise<NodeId> {
   const { log, random } = life;
-  const addresses = chooseAddresses(request);
+  const addresses = await withLocalDataPath(chooseAddresses(request), request);
   await checkEngineFirewall(host.options.engineSocket);
   const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
   const nowMs = Date.now();
@@ -65,7 +71,7 @@ export async function restoreFromBackup(
 ): Promise<RestoreResult> {
   const { log, random } = life;
   const { dataDir, vault, lock } = host;
-  const addresses = chooseAddresses(request);
+  const addresses = await withLocalDataPath(chooseAddresses(request), request);
   const backup = decodeBackup(request.backup);
   const restored = await restoreCluster({
     backup,

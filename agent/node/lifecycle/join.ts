@@ -12,6 +12,7 @@ import type { RpcHandlers } from "../../../net/rpc/server.ts";
 import {
   addressTowards,
   chooseAddresses,
+  withLocalDataPath,
   DEFAULT_RPC_PORT,
   formatHostPort,
   localInterfaces,
@@ -53,7 +54,8 @@ export async function joinCluster(
     throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
   }
   const onTheWay = request.AdvertiseAddr ? undefined : await addressTowards(request.RemoteAddrs);
-  const addresses = chooseAddresses(request, localInterfaces(), onTheWay);
+  const chosen = chooseAddresses(request, localInterfaces(), onTheWay);
+  const addresses = await withLocalDataPath(chosen, request);
   await checkEngineFirewall(host.options.engineSocket);
   const member = await enterCluster(life, host, {
     addresses,

@@ -36,6 +36,7 @@ import type { LifecycleCore, LifecycleState } from "./context.ts";
 import { type LocalComponents, startLocalComponents } from "../local/components.ts";
 import type { ApiCertificateExpiry } from "./node-api.ts";
 import { useClock } from "./member.ts";
+import { withLocalFallback } from "./own-address.ts";
 import { identityOf, managerOf, otherManagers } from "./state.ts";
 
 const REPORT_TIMEOUT_MS = 5_000;
@@ -157,7 +158,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     doctor: createDoctor(options, now),
     countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),
     composeThread: createComposeThread(() => options.spawn("compose")),
-    clock,
+    clock: { ...clock, connect: withLocalFallback(clock.connect, () => identityOf(now.state)) },
     clusterEvents: createClusterEvents(clock.nowMs),
     specVersions: createSpecVersions(),
     taskListeners: new Set(),

@@ -3,11 +3,13 @@
  * `--advertise-addr`, because other nodes dial it. A worker only dials out, so it automatically adopts the new address
  * of the network interface that had the old one.
  */
+import { ClusterError } from "../../../core/errors.ts";
 import {
   chooseAddresses,
   DEFAULT_RPC_PORT,
   formatHostPort,
   type Interfaces,
+  isLocalAddress,
   localInterfaces,
   orNothing,
   parseHostPort,
@@ -123,6 +125,35 @@ export function followAddress(
   };
   const timer = setInterval(look, periodMs);
   return { stop: () => clearInterval(timer) };
+}
+
+/**
+ * Wraps `connect` for a manager's connections to itself. A host often cannot reach its own mapped public address,
+ * because its router lacks hairpin NAT or a security group blocks it. The manager then switches to its local address.
+ */
+export function withLocalFallback<Options extends { addr: string }, Connection>(
+  connect: (options: Options) => Promise<Connection>,
+  identity: () => Pick<Identity, "advertiseAddr" | "listenAddr" | "dataPathAddr"> | undefined,
+): (options: Options) => Promise<Connection> {
+  let unreachableAddr: string | undefined;
+  return async (options) => {
+    const own = identity();
+    if (own?.advertiseAddr !== options.addr) return connect(options);
+    const listen = parseHostPort(own.listenAddr, "ListenAddr", DEFAULT_RPC_PORT);
+    const host = listen.host === "0.0.0.0" ? own.dataPathAddr : listen.host;
+    const local = { ...options, addr: formatHostPort({ host, port: listen.port }) };
+    if (unreachableAddr === options.addr) return connect(local);
+    try {
+      return await connect(options);
+    } catch (error) {
+      const advertised = parseHostPort(options.addr, "AdvertiseAddr", DEFAULT_RPC_PORT);
+      const isMapped = orNothing(() => !isLocalAddress(advertised.host));
+      if (!(error instanceof ClusterError) || !isMapped) throw error;
+      const connection = await connect(local);
+      unreachableAddr = options.addr;
+      return connection;
+    }
+  };
 }
 
 /**

@@ -56,7 +56,8 @@ export function createNatTunnelThread(options: {
     });
     client.onOutput((output) => {
       if (output.type === "open") {
-        log.info({ nodes: output.indexes }, "The NAT tunnel is connected to these nodes");
+        const { indexes: nodes, legacy: legacyHandshake } = output;
+        log.info({ nodes, legacyHandshake }, "The NAT tunnel is connected to these nodes");
         return;
       }
       if (output.type === "repaired") {

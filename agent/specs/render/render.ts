@@ -71,6 +71,8 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     knows: _kinds,
     behind,
     isLetThrough: _isLetThrough,
+    hasNoiseTunnel: _hasNoiseTunnel,
+    publicAddr: _publicAddr,
     firewall: _firewall,
     engineOutage: _engineOutage,
     shutdown: _shutdown,

@@ -14,7 +14,8 @@ export type PartitionedNetwork = { id: NetworkId; name: string; seen: string; fi
 /** Returns the encrypted networks that have running tasks on different sides of a NAT. */
 export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
   const partitioned: PartitionedNetwork[] = [];
-  if (!view.nodes().some(({ description }) => description?.behind)) return partitioned;
+  const hasNat = ({ description }: NodeObject) => description?.behind || description?.publicAddr;
+  if (!view.nodes().some(hasNat)) return partitioned;
   const encrypted = view.networks().filter(isEncrypted);
   /** For each network, the NAT locations in which it has running tasks, with one example node per location. */
   const sides = new Map(encrypted.map(({ id }) => [id, new Map<string, NodeObject>()]));
@@ -22,7 +23,9 @@ export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
     if (task.status.state !== "running" || task.nodeId === undefined) continue;
     const node = view.node(task.nodeId);
     if (!node || !mayServe(node)) continue;
-    const side = JSON.stringify(sideOf(node));
+    // Nodes that differ only in their identity and host number choose the same paths.
+    const { nodeId: _nodeId, addresses4: _addresses4, dataPathAddr, ...location } = sideOf(node);
+    const side = JSON.stringify([location, dataPathAddr.split(".")[0]]);
     for (const { networkId } of task.networks ?? []) sides.get(networkId)?.set(side, node);
   }
   for (const { id, spec } of encrypted) {
@@ -48,8 +51,16 @@ function findSeparatedPair(nodes: readonly NodeObject[]): NodeObject[] | undefin
   return undefined;
 }
 
-function sideOf({ description, spec }: NodeObject): NodeLocation {
-  const behind = description?.behind;
+function sideOf({ id, dataPathAddr, description, spec }: NodeObject): NodeLocation {
+  const { behind, publicAddr, hasNoiseTunnel, addresses4 = [] } = description ?? {};
   const site = spec.Labels[SITE_LABEL];
-  return { ...(behind === undefined ? {} : { behind }), ...(site ? { site } : {}) };
+  return {
+    nodeId: id,
+    dataPathAddr,
+    addresses4,
+    ...(behind === undefined ? {} : { behind }),
+    ...(publicAddr === undefined ? {} : { publicAddr }),
+    ...(hasNoiseTunnel ? { hasNoiseTunnel } : {}),
+    ...(site ? { site } : {}),
+  };
 }

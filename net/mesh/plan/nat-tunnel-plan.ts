@@ -9,10 +9,14 @@
  * The label is needed because public addresses do not show whether two hosts share a LAN. Public addresses change, and
  * two LANs may have the same one.
  *
+ * A node with a mapped public address (one-to-one NAT, as in most clouds) advertises an address that none of its
+ * interfaces has. The leader may see it at either address, so its paths do not depend on `behind`; see `mappedPath`.
+ *
  * If two unlabelled peers have the same private address, the peer with this node's public address is preferred.
  */
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NodeId } from "../../../core/ids.ts";
+import { isInBlock, parseIpv4, parseIpv4Block } from "../../../core/ipv4.ts";
 import { isNatTunnelAddress, natTunnelAddress } from "./names.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
@@ -25,28 +29,39 @@ export type NatTunnelPlan = {
   dataPathPort: number;
   /** The MTU for the outer VXLAN packets. */
   mtu: number;
-  /** True if this node is not behind NAT, and therefore listens for tunnel connections from peers that are. */
+  /** True if this node has a public address, and therefore listens for tunnel connections. */
   isHeard: boolean;
-  /**
-   * The peers reached through the tunnel. A peer's `address` is set if it listens for tunnel connections, and absent if
-   * it is behind NAT.
-   */
   peers: NatTunnelPlanPeer[];
 };
 
-/**
- * A peer that is reached through the NAT tunnel. `isFar` is true if both this node and the peer are behind NAT, so that
- * a third node must relay their packets.
- */
 export type NatTunnelPlanPeer = {
   nodeId: NodeId;
   index: number;
+  /** The peer's data path address. Set if this node dials the peer. */
   address?: string;
-  isFar?: boolean;
+  /** The peer's advertised address, if this node dials it too. */
+  publicAddr?: string;
+  /** True if the peer dials this node. */
+  isDialer?: boolean;
+  /** True if a third node relays the packets while the two nodes have no session. */
+  mayBeRelayed?: boolean;
+  /** True if the peer is known to support Noise, so that the legacy handshake is refused. */
+  requiresNoise?: boolean;
 };
 
 /** The fields of a node that decide whether it is reached through the NAT tunnel. */
-export type NodeLocation = Pick<Peer, "behind" | "site">;
+export type NodeLocation = Pick<
+  Peer,
+  "nodeId" | "dataPathAddr" | "addresses4" | "behind" | "site" | "publicAddr" | "hasNoiseTunnel"
+>;
+
+/** How a node reaches a peer: by VXLAN, by a tunnel that it dials or that the peer dials, or through a relay. */
+export type Path = "direct" | "dial" | "listen" | "relay";
+
+/** RFC 1918 and RFC 6598. */
+const PRIVATE_RANGES = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"].flatMap(
+  (range) => parseIpv4Block(range) ?? [],
+);
 
 /**
  * Returns the peer with `dataPathAddr` set to the address at which this node reaches it: a placeholder address if
@@ -62,27 +77,58 @@ export function withReachableAddress(self: Peer, peer: Peer): Peer {
 }
 
 export function usesNatTunnel(self: NodeLocation, peer: NodeLocation): boolean {
-  return isNatBetween(self, peer) || areSitesApart(self, peer);
+  return pathTo(self, peer) !== "direct";
 }
 
-/**
- * Returns true if exactly one of the two nodes is behind NAT. Returns false if either node's NAT status is unknown,
- * which happens if it runs an older version or has not yet connected to a new leader.
- */
-export function isNatBetween(
-  { behind: self }: NodeLocation,
-  { behind: peer }: NodeLocation,
-): boolean {
-  return self !== undefined && peer !== undefined && (self === "") !== (peer === "");
+/** Chooses the path. Both nodes compute it, so a pair with an older node must follow that version's rules. */
+export function pathTo(self: NodeLocation, peer: NodeLocation): Path {
+  // The NAT status is unknown if the node runs 0.1.0 or has not yet connected to a newer leader.
+  if (self.behind === undefined || peer.behind === undefined) return "direct";
+  if (self.nodeId === peer.nodeId) return "direct";
+  if (self.hasNoiseTunnel && peer.hasNoiseTunnel && (isMapped(self) || isMapped(peer))) {
+    return mappedPath(self, peer);
+  }
+  if (self.behind === "") return peer.behind === "" ? "direct" : "listen";
+  if (peer.behind === "") return "dial";
+  return isSameSite(self, peer) === false ? "relay" : "direct";
 }
 
-/**
- * Returns true if both nodes are behind NAT and have different `shoal.site` labels, which means that they are on
- * different LANs.
- */
-function areSitesApart(self: NodeLocation, peer: NodeLocation): boolean {
-  const isNamed = self.site !== undefined && peer.site !== undefined;
-  return isNamed && self.site !== peer.site && Boolean(self.behind && peer.behind);
+/** Chooses the path between two nodes of which at least one has a mapped public address. */
+function mappedPath(self: NodeLocation, peer: NodeLocation): Path {
+  if (isSameSite(self, peer) ?? seemsSameNetwork(self, peer)) return "direct";
+  // The node that is harder to reach dials. A mapped address may forward only the cluster's TCP port.
+  const rank = (node: NodeLocation) => (isMapped(node) ? 1 : node.behind ? 0 : 2);
+  const isDialer = rank(self) === rank(peer) ? self.nodeId < peer.nodeId : rank(self) < rank(peer);
+  return isDialer ? "dial" : "listen";
+}
+
+/** Guesses whether two nodes share a private network. Site labels override the guess. */
+function seemsSameNetwork(self: NodeLocation, peer: NodeLocation): boolean {
+  // Private addresses say nothing about a node behind NAT, because unrelated sites use the same ranges.
+  if (!isListener(self)) return self.behind === peer.publicAddr;
+  if (!isListener(peer)) return peer.behind === self.publicAddr;
+  return privateRangeOf(self) === privateRangeOf(peer);
+}
+
+/** Returns true if the node advertises an address that none of its interfaces has. */
+export function isMapped({
+  publicAddr,
+  addresses4 = [],
+}: Pick<Peer, "publicAddr" | "addresses4">): boolean {
+  return publicAddr !== undefined && !addresses4.includes(publicAddr);
+}
+
+function isListener(node: NodeLocation): boolean {
+  return !node.behind || isMapped(node);
+}
+
+function privateRangeOf({ dataPathAddr }: NodeLocation) {
+  return PRIVATE_RANGES.find((range) => isInBlock(range, parseIpv4(dataPathAddr) ?? 0));
+}
+
+/** Compares the `shoal.site` labels. Returns undefined unless both nodes have one. */
+function isSameSite(self: NodeLocation, peer: NodeLocation): boolean | undefined {
+  return self.site === undefined || peer.site === undefined ? undefined : self.site === peer.site;
 }
 
 /**
@@ -102,21 +148,43 @@ export function planNatTunnel(
   self: Peer,
   { peers, dataPathPort, mtu }: { peers: readonly Peer[]; dataPathPort: number; mtu: number },
 ): NatTunnelPlan | undefined {
-  const there = peers.filter(({ dataPathAddr }) => isNatTunnelAddress(dataPathAddr));
-  if (there.length === 0) return undefined;
-  const isHeard = !self.behind;
+  if (!peers.some(({ dataPathAddr }) => isNatTunnelAddress(dataPathAddr))) return undefined;
+  const known = peers.flatMap(({ nodeId }) => table.peers.get(`peer/${nodeId}`) ?? []);
+  const hasPublicAddr = [self, ...known].some(({ publicAddr }) => publicAddr !== undefined);
   return {
     nodeId: self.nodeId,
     index: self.index,
     address: self.dataPathAddr,
     dataPathPort,
     mtu,
-    isHeard,
-    peers: there.map(({ nodeId, index, behind }) => {
-      if (isHeard) return { nodeId, index };
-      const address = table.peers.get(`peer/${nodeId}`)?.dataPathAddr;
-      if (behind || address === undefined) return { nodeId, index, isFar: true };
-      return { nodeId, index, address };
+    isHeard: isListener(self),
+    peers: known.flatMap((peer): NatTunnelPlanPeer[] => {
+      const { nodeId, index, dataPathAddr: address, publicAddr } = peer;
+      const path = pathTo(self, peer);
+      const dials = path === "dial" || (path === "direct" && isGateway(peer, self));
+      const isDialer = path === "listen" || (path === "direct" && isGateway(self, peer));
+      if (path === "direct" && !dials && !isDialer) return [];
+      // Where nodes have separate public addresses, a listener without one may be reachable only from its network.
+      const mayBeRelayed = path === "relay" || (path !== "direct" && hasPublicAddr);
+      return [
+        {
+          nodeId,
+          index,
+          ...(dials ? { address, ...(publicAddr === undefined ? {} : { publicAddr }) } : {}),
+          ...(isDialer ? { isDialer } : {}),
+          ...(mayBeRelayed ? { mayBeRelayed } : {}),
+          ...(peer.hasNoiseTunnel ? { requiresNoise: true } : {}),
+        },
+      ];
     }),
   };
+}
+
+/**
+ * Returns true if `gateway` has a public address and `node`, in the same private network, has none. `node` then keeps a
+ * session with the gateway although their own traffic is direct, so that the gateway can relay for it.
+ */
+function isGateway(gateway: NodeLocation, node: NodeLocation): boolean {
+  const isPrivate = node.publicAddr === undefined && privateRangeOf(node) !== undefined;
+  return isPrivate && gateway.publicAddr !== undefined && isListener(gateway);
 }

@@ -191,6 +191,10 @@ describe("cross-node checks", () => {
       { severity: "warning", fix: expect.stringContaining("--data-path-addr 203.0.113.4") },
     ]);
     const { description } = node;
+    const mapped = description && { ...description, publicAddr: "203.0.113.4" };
+    expect(mapped && checkDataPath({ ...node, description: mapped }, "h2", 24)).toMatchObject([
+      { severity: "ok", seen: expect.stringContaining("nodes behind NAT dial 203.0.113.4") },
+    ]);
     const behind = description && {
       ...node,
       description: { ...description, behind: "203.0.113.4" },

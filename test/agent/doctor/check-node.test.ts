@@ -218,10 +218,20 @@ describe("tunnels", () => {
         checkTunnels(makeFacts({ peers: [peer(2, { tcp: SILENT, translation })] }))[0]?.fix,
     );
     expect(fixes).toEqual([
-      expect.stringContaining("open UDP 4792 from 192.168.77.1 to 192.168.77.2 ("),
+      expect.stringContaining("open UDP 4792 from this node to 192.168.77.2 ("),
       expect.stringContaining("open UDP 4792 from anywhere to 192.168.77.1 ("),
       expect.stringContaining("--label-add shoal.site="),
     ]);
+  });
+
+  test("with a mapped public address, the remedy names the address that is dialed", () => {
+    const mapped = { tcp: SILENT, publicAddr: "198.51.100.2", underlayPing: "silent" } as const;
+    const [dialed, direct] = (["here", "mapped"] as const).map(
+      (translation) => checkTunnels(makeFacts({ peers: [peer(2, { ...mapped, translation })] }))[0],
+    );
+    expect(dialed?.fix).toContain("open UDP 4792 from this node to 198.51.100.2 (");
+    expect(JSON.stringify(dialed)).not.toContain("192.168.77.2");
+    expect(direct?.fix).toMatch(/open UDP 4789 between .* different site labels/);
   });
 
   test("warns about a firewall or checksum offload if a peer responds only to ping", () => {

@@ -5,6 +5,7 @@ import {
   localAddresses,
   parseHostPort,
   watchAddresses,
+  withLocalDataPath,
 } from "../../../agent/host/address.ts";
 
 const one = { eth0: ["192.0.2.7"] };
@@ -105,4 +106,15 @@ describe("parseHostPort()", () => {
   ])("refuses %p", (text, why) => {
     expect(() => parseHostPort(text, "ListenAddr", 2377)).toThrow(why);
   });
+});
+
+test("a mapped advertised address is not the default data path address", async () => {
+  const dataPathOf = async (request: { AdvertiseAddr: string; DataPathAddr?: string }) => {
+    const chosen = chooseAddresses({ ListenAddr: "127.0.0.5", ...request }, one);
+    return (await withLocalDataPath(chosen, request)).dataPath;
+  };
+  const mapped = "203.0.113.77";
+  expect(await dataPathOf({ AdvertiseAddr: mapped })).toBe("127.0.0.5");
+  expect(await dataPathOf({ AdvertiseAddr: mapped, DataPathAddr: mapped })).toBe(mapped);
+  expect(await dataPathOf({ AdvertiseAddr: "127.0.0.1" })).toBe("127.0.0.1");
 });

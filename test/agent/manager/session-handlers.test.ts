@@ -52,7 +52,11 @@ async function open(
   } as unknown as RpcConnection;
   const answer = await sessions.handlers["session-open"]?.(
     {
-      description: { behind: "its own word", isLetThrough: true } as NodeDescription,
+      description: {
+        behind: "its own word",
+        isLetThrough: true,
+        hasNoiseTunnel: true,
+      } as NodeDescription,
       dataPathAddr: "",
       ...(from === undefined ? {} : { dialsFrom: from }),
       advertiseAddr,
@@ -71,6 +75,11 @@ test("a node that advertises its NAT address counts as port-forwarded", async ()
     (await open(true, 1_000, "192.0.2.9", "10.0.0.1", advertiseAddr)).stored?.isLetThrough;
   expect(await letThrough("192.0.2.9:2377")).toBe(true);
   expect(await letThrough("10.0.0.1:2377")).toBeUndefined();
+});
+
+test("the node's feature level, not its description, decides whether it supports Noise", async () => {
+  const { stored } = await open(true, 1_000, "192.0.2.9", "10.0.0.1");
+  expect(stored).toEqual({ behind: "192.0.2.9" } as NodeDescription);
 });
 
 test("a node is behind NAT if its source address differs from its local address", async () => {

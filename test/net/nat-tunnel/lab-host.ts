@@ -10,6 +10,7 @@ const seen: string[] = [];
 const run = commandRunner([]);
 await run(["ip", "link", "set", "lo", "up"]);
 const heard: string[] = [];
+let caller = Buffer.alloc(0);
 const open = (index = 1) =>
   openTunnelHost({
     index,
@@ -19,7 +20,10 @@ const open = (index = 1) =>
       // Ignore the IPv6 router solicitations that the kernel sends.
       if (packet[0] === 0x45) heard.push(packet.subarray(28).toString());
     },
-    fromNet: (data) => heard.push(data.toString()),
+    fromNet: (data, from) => {
+      heard.push(data.toString());
+      caller = Buffer.from(from);
+    },
   });
 
 const other = await Bun.udpSocket({ port: PORT, hostname: "0.0.0.0" });
@@ -34,6 +38,18 @@ const host = await open();
 host.send(Buffer.from("to itself"), udpEndpointOf("127.0.0.1", PORT));
 host.wait(1_000);
 seen.push(heard.join(), `whole: ${host.isIntact()}`);
+
+// The route to the client has the source address 127.0.0.1, but the client calls 127.0.0.2.
+const reply = Promise.withResolvers<string>();
+const client = await Bun.udpSocket({
+  hostname: "127.0.0.1",
+  socket: { data: (_socket, _data, _port, address) => reply.resolve(address) },
+});
+client.send("request", PORT, "127.0.0.2");
+for (let turns = 0; turns < 100 && !heard.includes("request"); turns++) host.wait(100);
+host.send(Buffer.from("response"), caller);
+seen.push(`reply from ${await reply.promise}`);
+client.close();
 
 await run(["ip", "link", "del", "viashoal"]);
 host.wait(0);

@@ -26,52 +26,65 @@ let isCrowded = false;
 let there: Map<string, Pick<NatTunnel, "fromNet" | "open">>;
 let sent: { data: Buffer; from: Buffer; to: Buffer }[];
 let arrived: string[];
+/** What the nodes know about each other's versions. It takes effect at their next `follow`. */
+let requiresNoise = true;
+/** The network drops the datagrams for which this returns true. */
+let isDropped: (data: Buffer) => boolean;
+const isNoiseHandshake = ([type = 0]: Buffer) => type >= 1 && type <= 5;
+const isLegacyHandshake = (data: Buffer) => data.includes('{"type"');
 beforeEach(() => {
   there = new Map();
   [sent, arrived] = [[], []];
   isCrowded = false;
+  requiresNoise = true;
+  isDropped = () => false;
 });
 
-function start(name: Name, at: Buffer, identity: string = name) {
+function start(name: Name, at: Buffer, identity: string = name, more: Partial<TunnelPeer> = {}) {
   let own = at;
-  const passage = createNatTunnel({
+  const tunnel = createNatTunnel({
     send: (data, to) => sent.push({ data: Buffer.from(data), from: own, to: Buffer.from(to) }),
     deliver: (index, packet) => arrived.push(`${name} has from ${index}: ${packet.toString()}`),
     nowMs: () => nowMs,
     randomInt: (min, end) => (isCrowded ? min : randomInt(min, end)),
   });
-  there.set(at.toString("hex"), passage);
+  there.set(at.toString("hex"), tunnel);
   const peers: TunnelPeer[] =
     name === "out" || name === "alt"
       ? [
-          { nodeId: "in", index: 2 },
-          { nodeId: "far", index: 3 },
+          { nodeId: "in", index: 2, isDialer: true },
+          { nodeId: "far", index: 3, isDialer: true },
         ]
       : [
           { nodeId: "out", index: 1, place: OUT },
           { nodeId: "alt", index: 4, place: ALT },
           name === "in"
-            ? { nodeId: "far", index: 3, isFar: true }
-            : { nodeId: "in", index: 2, isFar: true },
+            ? { nodeId: "far", index: 3, mayBeRelayed: true }
+            : { nodeId: "in", index: 2, mayBeRelayed: true },
         ];
+  const plan = (without?: Name) => ({
+    nodeId: name,
+    peers: peers
+      .filter(({ nodeId }) => nodeId !== without)
+      .map((peer) => ({ ...peer, requiresNoise, ...(peer.nodeId === "out" ? more : {}) })),
+  });
   const follow = (without?: Name) => {
     const known = tls.get(identity);
-    const rest = peers.filter(({ nodeId }) => nodeId !== without);
-    if (known) passage.setPeers({ nodeId: name, peers: rest }, known);
+    if (known) tunnel.setPeers(plan(without), known);
   };
   follow();
   return {
-    ...passage,
+    ...tunnel,
     follow,
-    trust: (known: TlsIdentity) => passage.setPeers({ nodeId: name, peers }, known),
+    trust: (known: TlsIdentity) => tunnel.setPeers(plan(), known),
     /** Simulates the NAT assigning the node a new address and port. */
     moveTo: (next: Buffer) => {
       there.delete(own.toString("hex"));
       own = next;
-      there.set(own.toString("hex"), passage);
+      there.set(own.toString("hex"), tunnel);
     },
     say: (to: Name, text: string) => {
-      passage.fromHost(INDEX[to], Buffer.from(text));
+      tunnel.fromHost(INDEX[to], Buffer.from(text));
       run();
     },
   };
@@ -84,6 +97,7 @@ function run() {
   const from = Buffer.alloc(6);
   for (let next = sent.shift(); next && seen.length < 1_000; next = sent.shift()) {
     seen.push(next);
+    if (isDropped(next.data)) continue;
     next.from.copy(from);
     there.get(next.to.toString("hex"))?.fromNet(next.data, from);
   }
@@ -242,15 +256,21 @@ test("rejects replayed, modified and foreign packets", () => {
 test("unauthenticated senders cannot amplify traffic or lock out peers", () => {
   const outer = start("out", OUT);
   const inner = start("in", place(7));
-  const hello = run().find(({ data }) => data.includes('"hello"'));
-  if (!hello) throw new Error("No hello was said");
+  const captured = run().flatMap(({ data, to }) => (to.equals(OUT) ? [data] : []));
   const ask = JSON.stringify({ type: "ask", salt: "a".repeat(32), proof: "0".repeat(32) });
-  const texts = ["", "{}", '{"lost":40000}', "x".repeat(9_000), ask, hello.data.toString()];
+  const texts = ["", "{}", '{"lost":40000}', "x".repeat(9_000), ask];
+  const truncated = captured.flatMap((data) => [1, 20, 40, 70].map((end) => data.subarray(0, end)));
   const sealed = Buffer.alloc(22, 0xff);
+  requiresNoise = false;
   nowMs += 1_000;
   const next = start("out", OUT);
-  for (let n = 0; n < 500; n++) {
-    for (const data of [...texts.map((text) => Buffer.from(text)), sealed]) {
+  for (let n = 0; n < 200; n++) {
+    for (const data of [
+      ...texts.map((text) => Buffer.from(text)),
+      ...captured,
+      ...truncated,
+      sealed,
+    ]) {
       const before = sent.length;
       next.fromNet(data, place(66));
       const answers = sent.splice(before);
@@ -313,4 +333,123 @@ test("rotates keys, and drops a node whose certificate is no longer trusted", ()
   expect(talk(60)).toBeGreaterThan(25);
   expect(talk(10)).toBe(0);
   expect(outer.open()).toEqual([]);
+});
+
+test("a node cannot use another node's ID, in either role", () => {
+  const outer = start("out", OUT);
+  const impostor = start("in", place(7), "far");
+  run();
+  expect([outer.open(), impostor.open()]).toEqual([[], []]);
+  const falseListener = start("out", OUT, "alt");
+  const inner = start("in", place(7));
+  run();
+  expect([falseListener.open(), inner.open()]).toEqual([[], []]);
+});
+
+test.each([1, 2, 3, 4, 5, 6])("loses no packet if message %d of a rekey is lost", (lost) => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  pass(29 * 60 + 50, outer, inner);
+  there.delete(ALT.toString("hex"));
+  let [completions, drops] = [0, 0];
+  isDropped = (data) => {
+    if (data[0] === 5) completions += 1;
+    // The sixth message is the listener's keepalive. Requests to the absent node "alt" do not count.
+    const isTarget = lost === 6 ? completions > 0 && data.length === 22 : data[0] === lost;
+    return isTarget && !data.includes("in alt") && ++drops === 1;
+  };
+  for (let n = 0; n < 60; n++) {
+    pass(1, outer, inner);
+    inner.say("out", "up");
+    outer.say("in", "down");
+  }
+  expect(drops).toBeGreaterThan(0);
+  expect(completions).toBeGreaterThan(0);
+  expect(arrived).toHaveLength(120);
+});
+
+test("one source address cannot use up the listener's handshakes", () => {
+  const outer = start("out", OUT);
+  const busy = start("in", place(66), "stranger");
+  let responses = 0;
+  for (let n = 0; n < 120; n++) {
+    responses += run().filter(({ data }) => data[0] === 4).length;
+    busy.follow("out");
+    busy.follow();
+  }
+  expect(responses).toBe(20);
+  start("in", place(7));
+  run();
+  expect(outer.open()).toEqual([2]);
+});
+
+test("dials the public address if another node has the listener's private address", () => {
+  const outer = start("out", OUT);
+  start("alt", ALT);
+  const inner = start("in", place(7), "in", { place: ALT, publicPlace: OUT });
+  run();
+  inner.follow();
+  inner.say("out", "hello");
+  expect(arrived).toEqual(["out has from 2: hello"]);
+  expect(outer.open()).toEqual([2]);
+});
+
+test("relays to a listener that cannot be dialed", () => {
+  start("out", OUT);
+  const far = start("far", place(9));
+  const inner = start("in", place(7));
+  const known = tls.get("in");
+  if (!known) throw new Error("No identity");
+  const peers = [
+    { nodeId: "out", index: 1, place: OUT },
+    { nodeId: "far", index: 3, place: place(99), mayBeRelayed: true },
+  ];
+  inner.setPeers({ nodeId: "in", peers }, known);
+  run();
+  inner.say("far", "ship");
+  far.say("in", "shore");
+  expect(arrived).toEqual(["far has from 2: ship", "in has from 3: shore"]);
+});
+
+test("replaces a legacy session without loss once the peer is known to support Noise", () => {
+  requiresNoise = false;
+  isDropped = isNoiseHandshake;
+  const outer = start("out", OUT);
+  const inner = start("in", place(7));
+  run();
+  expect([outer.legacy(), inner.legacy()]).toEqual([[2], [1]]);
+  [requiresNoise, isDropped] = [true, () => false];
+  for (const node of [outer, inner]) node.follow();
+  inner.say("out", "before");
+  pass(1, outer, inner);
+  inner.say("out", "after");
+  expect(arrived).toHaveLength(2);
+  expect([outer.open(), outer.legacy(), inner.legacy()]).toEqual([[2], [], []]);
+});
+
+test.each(["out", "in"] as const)(
+  "blocking Noise causes no downgrade if %s requires it",
+  (strict) => {
+    requiresNoise = false;
+    isDropped = isNoiseHandshake;
+    const nodes = { out: start("out", OUT), in: start("in", place(7)) };
+    run();
+    requiresNoise = true;
+    nodes[strict].follow();
+    pass(120, nodes.out, nodes.in);
+    expect([nodes.out.open(), nodes.in.open()]).toEqual([[], []]);
+    // The other node still has its old peer list, as if it were cut off from the managers.
+    isDropped = () => false;
+    pass(20, nodes.out, nodes.in);
+    expect([nodes.out.open(), nodes.out.legacy()]).toEqual([[2], []]);
+  },
+);
+
+test("prefers Noise while both handshakes are allowed", () => {
+  requiresNoise = false;
+  const outer = start("out", OUT);
+  start("in", place(7));
+  expect(run().some(({ data }) => isLegacyHandshake(data))).toBe(true);
+  expect([outer.open(), outer.legacy()]).toEqual([[2], []]);
 });

@@ -4,8 +4,10 @@ import {
   followAddress,
   withCurrentAddress,
   withAddress,
+  withLocalFallback,
 } from "../../../../agent/node/lifecycle/own-address.ts";
 import type { Identity } from "../../../../agent/node/lifecycle/state.ts";
+import { ClusterError } from "../../../../core/errors.ts";
 import type { AddressChange } from "../../../../net/endpoints/moves.ts";
 import { until } from "../../../net/rpc/identities.ts";
 
@@ -111,4 +113,20 @@ test("a new address is used while the disk is full, and saved once there is spac
   } finally {
     follower.stop();
   }
+});
+
+test("a manager that cannot reach its own mapped address connects to its local address", async () => {
+  const own = { ...identity("10.0.0.5"), advertiseAddr: "203.0.113.77:12377" };
+  const dialed: string[] = [];
+  const connect = withLocalFallback(
+    async ({ addr }: { addr: string }) => {
+      dialed.push(addr);
+      if (addr.startsWith("203.")) throw new ClusterError("deadline", "timed out");
+      return addr;
+    },
+    () => own,
+  );
+  for (let n = 0; n < 2; n++) await connect({ addr: own.advertiseAddr });
+  expect(dialed).toEqual([own.advertiseAddr, "10.0.0.5:2377", "10.0.0.5:2377"]);
+  expect(await connect({ addr: "203.0.113.78:2377" }).catch(String)).toContain("timed out");
 });

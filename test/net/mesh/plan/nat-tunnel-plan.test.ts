@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Peer } from "../../../../core/dispatcher/assignment.ts";
 import { choosePeers } from "../../../../net/mesh/plan/choices.ts";
-import { planNatTunnel } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
+import { pathTo, planNatTunnel } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
 import { emptyTable } from "../../../../net/endpoints/table.ts";
 
 const peer = (nodeId: string, index: number, more: Partial<Peer> = {}): Peer => ({
@@ -89,7 +89,60 @@ test("sites with different labels reach each other through a public node", () =>
   expect(addresses).toEqual({ open: "169.254.32.1", till: "10.0.0.2", radar: "169.254.32.4" });
   expect(plan?.peers).toEqual([
     { nodeId: "open", index: 1, address: "10.0.0.1" },
-    { nodeId: "radar", index: 4, isFar: true },
+    { nodeId: "radar", index: 4, mayBeRelayed: true },
   ]);
   expect(conflicts).toBe(0);
+});
+
+const NEW = { hasNoiseTunnel: true } as const;
+const mapped = (nodeId: string, index: number, more: Partial<Peer> = {}) =>
+  peer(nodeId, index, { ...NEW, behind: "", publicAddr: `203.0.113.${index}`, ...more });
+const CLOUD = {
+  leader: mapped("leader", 11),
+  // The leader sees this manager at its public address.
+  follower: mapped("follower", 12, { behind: "203.0.113.12" }),
+  private: peer("private", 13, { ...NEW, behind: "" }),
+  edge: peer("edge", 14, { ...NEW, ...SHOP }),
+  public: peer("public", 15, { ...NEW, behind: "", dataPathAddr: "192.0.2.15" }),
+};
+
+test.each([
+  ["leader", "follower", "direct"],
+  ["private", "follower", "direct"],
+  ["edge", "leader", "dial"],
+  ["edge", "follower", "dial"],
+  ["leader", "public", "dial"],
+  ["follower", "public", "dial"],
+] as const)("with mapped addresses, the path from %s to %s is %s", (from, to, path) => {
+  expect(pathTo(CLOUD[from], CLOUD[to])).toBe(path);
+  expect(pathTo(CLOUD[to], CLOUD[from])).toBe(path === "dial" ? "listen" : path);
+});
+
+test("site labels override the guess whether a mapped node shares a network", () => {
+  const [leader, follower] = [
+    { ...CLOUD.leader, site: "a" },
+    { ...CLOUD.follower, site: "b" },
+  ];
+  expect([pathTo(follower, leader), pathTo(leader, follower)]).toEqual(["dial", "listen"]);
+  expect(pathTo({ ...CLOUD.edge, site: "a" }, leader)).toBe("direct");
+});
+
+test("a pair with a released node follows that version's rules and may use the legacy handshake", () => {
+  const released = peer("released", 16, SHOP);
+  expect(pathTo(released, CLOUD.follower)).toBe("direct");
+  expect(seenBy("public", [CLOUD.public, CLOUD.edge, released]).plan?.peers).toEqual([
+    { nodeId: "edge", index: 14, isDialer: true, requiresNoise: true },
+    { nodeId: "released", index: 16, isDialer: true },
+  ]);
+});
+
+test("a host without a public address keeps a session with the mapped nodes, which can relay for it", () => {
+  const peers = [CLOUD.leader, CLOUD.private, CLOUD.edge];
+  const { addresses, plan } = seenBy("private", peers);
+  expect(addresses).toEqual({ leader: "10.0.0.11", edge: "169.254.32.14" });
+  expect(plan?.peers).toMatchObject([
+    { nodeId: "leader", address: "10.0.0.11", publicAddr: "203.0.113.11" },
+    { nodeId: "edge", isDialer: true, mayBeRelayed: true },
+  ]);
+  expect(seenBy("leader", peers).plan?.peers.map(({ isDialer }) => isDialer)).toEqual([true, true]);
 });
