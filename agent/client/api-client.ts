@@ -1,4 +1,5 @@
 /** The cluster API client that all CLI commands and the web console use. It connects over a Unix socket, TLS or SSH. */
+import { accessSync, constants } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import net from "node:net";
@@ -86,7 +87,7 @@ export function createClusterApi(
     } catch (cause) {
       const reason =
         endpoint.type === "unix" && signal?.aborted !== true
-          ? 'is "shoal agent" running on this host, and do you have permission to use its socket?'
+          ? socketHint(endpoint.path)
           : reasonOf(signal?.aborted === true ? signal.reason : cause);
       throw new ClusterError("unavailable", `Cannot reach the cluster at ${name}: ${reason}`, {
         cause,
@@ -216,4 +217,15 @@ function hijack(
     };
     socket.on("data", onData).on("end", onEnd).on("error", onError);
   });
+}
+
+/** Explains a failed connection to a Unix socket. Bun reports a missing permission like a missing agent. */
+function socketHint(path: string): string {
+  try {
+    accessSync(path, constants.W_OK);
+  } catch (error) {
+    if (error instanceof Error && "code" in error && error.code === "EACCES")
+      return "permission denied. Run the command as root, or add your user to the docker group and log in again";
+  }
+  return 'is "shoal agent" running on this host?';
 }

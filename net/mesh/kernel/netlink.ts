@@ -6,7 +6,8 @@
  * all supported platforms.
  */
 import { closeSync, openSync } from "node:fs";
-import { dlopen, FFIType, ptr } from "bun:ffi";
+import { getSystemErrorName } from "node:util";
+import { dlopen, FFIType, ptr, read } from "bun:ffi";
 import { assert } from "../../../core/assert.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 
@@ -141,6 +142,7 @@ function loadLibc() {
     setsockopt: { args: [i32, i32, i32, pointer, FFIType.u32], returns: i32 },
     setns: { args: [i32, i32], returns: i32 },
     close: { args: [i32], returns: i32 },
+    __errno_location: { args: [], returns: pointer },
   }).symbols;
 }
 /** Cached, because loading libc takes ten times as long as a netlink request. */
@@ -152,14 +154,23 @@ let libc: ReturnType<typeof loadLibc> | undefined;
  */
 export function openNetlink(protocol: number, namespacePath?: string): NetlinkSocket {
   const c = (libc ??= loadLibc());
-  const open = () => c.socket(AF_NETLINK, SOCK_RAW_CLOEXEC, protocol);
-  const socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
-  if (socket < 0) {
+  const open = () => {
+    const errnoAddress = c.__errno_location();
+    const fd = c.socket(AF_NETLINK, SOCK_RAW_CLOEXEC, protocol);
+    if (fd >= 0) return fd;
+    const code = errnoAddress && getSystemErrorName(-read.i32(errnoAddress));
+    const hint =
+      code === "EPERM" || code === "EACCES"
+        ? "run the agent as root"
+        : code === "EPROTONOSUPPORT"
+          ? "check that the kernel's modules are installed"
+          : "check the agent's resource limits and sandbox settings";
     throw new ClusterError(
       "unavailable",
-      "Cannot open a netlink socket to configure networking: run the agent as root",
+      `Cannot open a netlink socket (protocol ${protocol}) to configure networking: ${code}; ${hint}`,
     );
-  }
+  };
+  const socket = namespacePath === undefined ? open() : inNamespace(namespacePath, open);
   const timeout = Buffer.alloc(16);
   timeout.writeBigInt64LE(BigInt(RECEIVE_TIMEOUT_S));
   c.setsockopt(socket, SOL_SOCKET, SO_RCVTIMEO, ptr(timeout), timeout.length);
