@@ -66,6 +66,9 @@ if [ "$scope" = tests ]; then
   if [ "$(uname -m)" = x86_64 ]; then
     need user-mode-linux linux.uml
     need ipvsadm ipvsadm
+    # Emulates older CPUs and arm64.
+    need qemu-user qemu-x86_64 qemu-aarch64
+    need libc6-arm64-cross /usr/aarch64-linux-gnu/lib/libc.so.6
   fi
 fi
 

@@ -32,6 +32,11 @@ const ALLOWED_SKIPS: readonly AllowedSkip[] = [
     why: "Debian builds User-Mode Linux for x86-64 only",
   },
   {
+    file: /^test\/lab\/cpu\.test\.ts$/,
+    appliesHere: () => process.arch !== "x64",
+    why: "the tests emulate other CPUs on an x86-64 machine",
+  },
+  {
     file: /^test\/lab\/compose\.test\.ts$/,
     title: /needs docker CLI \d+/,
     why: "the distribution's docker CLI is older than the Compose keys under test",
