@@ -19,7 +19,8 @@
 #   --purge              With --uninstall: also delete your settings and keys in /etc/shoal
 #
 # To upgrade, run the installer again. It replaces the binary and restarts the agent; containers keep running and
-# traffic keeps flowing. The script needs only a POSIX shell.
+# traffic keeps flowing. If the agent fails to start or exits within 10 s, the installer restores the previous binary
+# and units. The script needs only a POSIX shell.
 set -eu
 # These variables would change how the Bun runtime in the binary behaves.
 unset BUN_BE_BUN BUN_OPTIONS
@@ -61,6 +62,10 @@ unit=/etc/systemd/system/shoal.service
 enabled=/etc/systemd/system/multi-user.target.wants/shoal.service
 socket_unit=/etc/systemd/system/shoal-socket.service
 socket_enabled=/etc/systemd/system/multi-user.target.wants/shoal-socket.service
+# The binary writes these units itself.
+own_unit_dir=/usr/local/lib/systemd/system
+own_units="$own_unit_dir/shoal-standby.socket $own_unit_dir/shoal-standby.service $own_unit_dir/shoal-stop-order.service
+  $own_unit_dir/shoal.service.d/10-shoal.conf $own_unit_dir/shoal-socket-.scope.d/10-shoal.conf"
 # The engine's socket while docker.sock serves the cluster API.
 engine_socket=/run/docker-engine.sock
 state=/var/lib/shoal
@@ -168,6 +173,20 @@ check_loader() {
   bad "64-bit programs" "this is a 32-bit system on a 64-bit kernel: install its 64-bit edition"
 }
 
+cpu_hint="in a virtual machine, change the CPU type from qemu64 or kvm64 to host or x86-64-v2"
+
+# The x86-64 binary crashes with SIGILL on a CPU below level x86-64-v2. Linux calls SSE3 "pni".
+check_cpu() {
+  [ "$(uname -m)" = x86_64 ] || return 0
+  flags=$(grep -m 1 '^flags' /proc/cpuinfo 2>/dev/null) || return 0
+  absent=
+  for flag in cx16 lahf_lm popcnt pni ssse3 sse4_1 sse4_2; do
+    case "$flags " in *" $flag "*) ;; *) absent="$absent $flag" ;; esac
+  done
+  if [ -z "$absent" ]; then good "CPU: x86-64-v2"
+  else bad "CPU: x86-64-v2" "this CPU lacks$absent; $cpu_hint"; fi
+}
+
 # nftables is optional: without it, the load balancer falls back to iptables.
 check_nftables() {
   instead="shoal will use iptables, which is slower to update with many services"
@@ -199,6 +218,7 @@ check_host() {
     x86_64 | aarch64) good "$(uname -s) $(uname -r) on $(uname -m)" ;;
     *) bad "x86_64 or aarch64" "this is $(uname -m)" ;;
   esac
+  check_cpu
   check_loader
   [ "$(id -u)" = 0 ] || bad "root" "run as root"
   check_engine
@@ -354,12 +374,16 @@ release_default_socket() {
 # ---- install --------------------------------------------------------------------------------------
 install_all() {
   work=$(mktemp -d)
-  trap 'rm -rf "$work"' EXIT
+  can_roll_back=0
+  trap 'if [ $can_roll_back = 1 ]; then roll_back; fi; rm -rf "$work"' EXIT
+  trap 'exit 1' HUP INT PIPE TERM
   find_binary
   if [ -z "$root" ]; then
     check_host
     [ $problems = 0 ] || fail "missing requirements: $problems (listed above); nothing was installed"
   fi
+  stage_binary
+  if runs_systemd && [ $start = 1 ]; then save_installation; fi
   install_files
   if [ -n "$root" ]; then
     [ $start = 0 ] || enable_below_root
@@ -375,19 +399,24 @@ install_all() {
   echo 'Create a cluster with "docker swarm init", or join one with "docker swarm join".'
 }
 
-install_files() {
+stage_binary() {
   mkdir -p "$root${program%/*}" "$root${unit%/*}"
   # Copy and then rename: a running binary cannot be overwritten, and a partial copy must never replace it.
   new=$root$program.new
   cp "$binary" "$new"
   chmod 755 "$new"
-  if [ -z "$root" ]; then
-    if ! version=$("$new" --version); then
-      rm -f "$new"
-      fail "$binary does not run on this host"
-    fi
-    echo "Installing shoal $version"
-  fi
+  [ -z "$root" ] || return 0
+  status=0
+  version=$("$new" --version) || status=$?
+  [ $status = 0 ] || rm -f "$new"
+  case $status in
+    0) echo "Installing shoal $version" ;;
+    132) fail "$binary uses an instruction that this CPU lacks; $cpu_hint. Nothing was installed" ;;
+    *) fail "$binary does not run on this $(uname -m) host (exit code $status); nothing was installed" ;;
+  esac
+}
+
+install_files() {
   mv -f "$new" "$root$program"
   write_unit "$root$unit.new"
   mv -f "$root$unit.new" "$root$unit"
@@ -400,9 +429,29 @@ install_files() {
   chmod 700 "$root$state"
   echo "  $root$program"
   echo "  $root$unit"
+  write_own_units
   echo "  $root$state"
   if [ -e "$root$settings/agent.env" ]; then echo "  $root$settings/agent.env (existing settings, kept)"; fi
 }
+
+# The agent also writes these units when it starts. That covers an image for another architecture.
+write_own_units() {
+  if [ -z "$root" ] && ! runs_systemd; then return 0; fi
+  if "$root$program" systemd check >/dev/null 2>&1; then "$root$program" systemd write-units "$root/"
+  else remove_own_units; fi
+}
+
+remove_own_units() {
+  if runs_systemd; then systemctl stop shoal-standby.socket shoal-stop-order.service 2>/dev/null || true; fi
+  for file in $own_units; do
+    rm -f "$root$file"
+    case $file in *.d/*) rmdir "$root${file%/*}" 2>/dev/null || true ;; esac
+  done
+}
+
+# True while systemd's standby socket stands in for the agent's.
+# shellcheck disable=SC3013 # Every common shell supports -ef.
+is_on_standby() { [ $sockets/docker.sock -ef $sockets/standby.sock ]; }
 
 # Does the work of "systemctl enable", which is not available while building an image.
 enable_below_root() {
@@ -421,7 +470,69 @@ start_agent() {
     return 0
   fi
   systemctl enable --quiet shoal
-  systemctl restart shoal || fail "failed to start the agent; see: journalctl -u shoal -n 50"
+  started_at=$(date +%s)
+  systemctl restart shoal 2>/dev/null || fail_with_log "the agent failed to start"
+  if [ -e $program.previous ]; then
+    echo "Checking that the agent keeps running for 10 s"
+    pid=$(agent_pid)
+    for _ in 1 2 3 4 5 6 7 8 9 10; do
+      sleep 1
+      if [ "$pid" = 0 ] || [ "$(agent_pid)" != "$pid" ]; then fail_with_log "the agent exited after it started"; fi
+    done
+  fi
+  can_roll_back=0
+  rm -f $program.previous
+  # The proxy may still be the fallback for a broken binary.
+  systemctl try-restart shoal-standby.service 2>/dev/null || true
+}
+
+agent_pid() { systemctl show --value --property=MainPID shoal; }
+
+fail_with_log() {
+  journalctl --unit=shoal --since="@$started_at" --lines=10 --output=cat --no-pager >&2 || true
+  fail "$1; for the full log, run: journalctl -u shoal"
+}
+
+# ---- rollback -------------------------------------------------------------------------------------
+saved_files="$unit $enabled $networkd_settings $own_units"
+
+save_installation() {
+  rm -f $program.previous
+  if [ -e $program ]; then ln $program $program.previous; fi
+  for file in $saved_files; do
+    [ -e "$file" ] || continue
+    mkdir -p "$work${file%/*}"
+    cp -Pp "$file" "$work$file"
+  done
+  previous_state=$(systemctl is-active shoal || true)
+  can_roll_back=1
+}
+
+# Runs when the script exits before the new agent has proved healthy. It prints only at the end, because the terminal
+# may be gone.
+roll_back() {
+  set +e
+  trap '' HUP INT PIPE TERM
+  systemctl stop shoal 2>/dev/null
+  [ -e "$work$own_unit_dir/shoal-standby.socket" ] || remove_own_units
+  for file in $saved_files; do
+    rm -f "$file"
+    [ -e "$work$file" ] || [ -L "$work$file" ] || continue
+    mkdir -p "${file%/*}"
+    cp -Pp "$work$file" "$file"
+  done
+  outcome="restored the previous binary and units"
+  if [ -e $program.previous ]; then mv -f $program.previous $program
+  else rm -f $program; outcome="removed the new binary and units"; fi
+  rm -f $program.new $program.previous
+  systemctl daemon-reload
+  systemctl reset-failed shoal 2>/dev/null
+  case $previous_state in
+    active | activating)
+      if systemctl start shoal 2>/dev/null; then outcome="$outcome; the previous agent is running"
+      else outcome="$outcome, but the previous agent also failed to start; check $settings/agent.env"; fi ;;
+  esac
+  echo "install: $outcome" >&2
 }
 
 # ---- uninstall ------------------------------------------------------------------------------------
@@ -433,11 +544,12 @@ uninstall_all() {
     release_default_socket
     clean_host
   fi
+  remove_own_units
   # "shoal upgrade" stores binaries with a suffix of twelve hex digits.
   four='[0-9a-f][0-9a-f][0-9a-f][0-9a-f]'
   # shellcheck disable=SC2086 # $four is a glob.
   rm -f "$root$program".$four$four$four "$root$program".$four$four$four.part
-  rm -f "$root$program" "$root$program.new" "$root$unit" "$root$unit.new" "$root$enabled"
+  rm -f "$root$program" "$root$program.new" "$root$program.previous" "$root$unit" "$root$unit.new" "$root$enabled"
   rm -f "$root$socket_unit" "$root$socket_enabled" "$root$networkd_settings"
   rmdir "$root${networkd_settings%/*}" 2>/dev/null || true
   rm -rf "$root$state"
@@ -449,7 +561,7 @@ uninstall_all() {
   echo "Uninstalled shoal${root:+ from $root}."
 }
 
-agent_answers() { docker -H "unix://$sockets/docker.sock" version >/dev/null 2>&1; }
+agent_answers() { ! is_on_standby && docker -H "unix://$sockets/docker.sock" version >/dev/null 2>&1; }
 
 # node.json exists as long as the node is in a cluster, even while the agent is stopped.
 refuse_in_cluster() {

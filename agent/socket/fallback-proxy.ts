@@ -20,6 +20,8 @@ import {
 } from "../api/request/paths.ts";
 import type { UpstreamName } from "../api/request/proxy-routes.ts";
 import { connectTo, isAlive, peerPidOf } from "../host/socket-peer.ts";
+import { isOnStandby } from "../host/standby-socket.ts";
+import type { AgentUnitState } from "./agent-unit.ts";
 
 /** How long requests wait for the agent to restart, counted from the moment it exited. */
 export type Waits = {
@@ -54,12 +56,14 @@ export type FallbackProxy = {
 
 /**
  * Creates the router, which chooses the upstream "inner" (the agent) or "engine" for each request. `isHere` reports
- * whether the container named in a request exists in the local engine.
+ * whether the container named in a request exists in the local engine. `unitState` reports what systemd is doing with
+ * the agent.
  */
 export function createFallbackProxy(
   agentSocket: string,
   waits: Waits = WAITS,
   isHere: (call: ContainerCall) => Promise<boolean> = async () => true,
+  unitState: () => Promise<AgentUnitState> = async () => "unknown",
 ): FallbackProxy {
   let agent: { pid: number; inode: number } | undefined;
   let awaySinceMs: number | undefined = performance.now();
@@ -73,7 +77,8 @@ export function createFallbackProxy(
     const inode = statSync(agentSocket, { throwIfNoEntry: false })?.ino;
     if (agent && agent.inode === inode && isAlive(agent.pid)) return agent;
     agent = undefined;
-    const connection = inode === undefined ? undefined : await connectTo(agentSocket);
+    const isAbsent = inode === undefined || isOnStandby(agentSocket);
+    const connection = isAbsent ? undefined : await connectTo(agentSocket);
     const pid = connection && peerPidOf(connection);
     connection?.destroy();
     // Check that the process that created the listener is still alive. A successful connection is not enough, because
@@ -103,15 +108,21 @@ export function createFallbackProxy(
         return "inner";
       }
       const { path } = splitVersion(target);
+      const arrivedAtMs = performance.now();
       for (;;) {
         const found = await find();
         if (found) return found.pid === peerPidOf(client) ? "engine" : "inner";
         if (path === "/_ping") return "engine";
         const waitMs = isClusterOnly(target) ? waits.clusterMs : waits.mergedMs;
-        const awayMs = performance.now() - (awaySinceMs ?? performance.now());
-        if (awayMs > waitMs || client.destroyed) break;
+        const state = await unitState();
+        // At boot, the agent starts after the engine, which may take longer than the whole wait.
+        const sinceMs = state === "starting" ? arrivedAtMs : (awaySinceMs ?? arrivedAtMs);
+        if (state === "stopped" || performance.now() - sinceMs > waitMs || client.destroyed) break;
         await Bun.sleep(POLL_PERIOD_MS);
       }
+      // The agent may have started during the query to systemd.
+      const found = await find();
+      if (found && found.pid !== peerPidOf(client)) return "inner";
       if (isClusterOnly(target)) return REFUSAL;
       if (path === "/events") {
         makeshift.add(client);

@@ -1,10 +1,13 @@
 /** The host's side of an upgrade: receives a new binary, verifies it, and replaces the agent process with it. */
-import { linkSync, rmSync } from "node:fs";
+import { linkSync, rmSync, writeFileSync } from "node:fs";
 import { open, statfs } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { type BlobChunk, sha256OfFile } from "../blobs/store.ts";
+import { DEFAULT_SOCKET } from "../host/default-paths.ts";
 import type { Logger } from "../host/logger.ts";
+import { removeStandby } from "../host/standby-socket.ts";
+import { updateUnits } from "../host/units.ts";
 import { createPatchStore } from "./staging.ts";
 import { applyPatch } from "./patch.ts";
 import {
@@ -30,6 +33,8 @@ import {
 export const BINARY_BYTES_MAX = 512 * 1024 * 1024;
 /** The disk space that must remain free after unpacking. */
 const RESERVE_BYTES = 64 * 1024 * 1024;
+/** The feature level of the first version that can replace the standby socket. */
+const STANDBY_LEVEL = 3;
 
 /** A host's report on its running binary and its upgrade state. */
 export type BinaryReport = BinaryVersion & {
@@ -69,8 +74,8 @@ export type HostUpgrade = {
    */
   activate(wish: ActivateRequest): Promise<void>;
   /**
-   * Starts the post-upgrade health check. Does nothing unless this process runs a new binary whose upgrade is not
-   * committed yet. `missing` returns the reason why the agent is not healthy yet.
+   * Starts the post-upgrade health check, if this process runs a new binary whose upgrade is not committed yet. Once
+   * the binary is the installed one, updates its systemd units. `missing` returns why the agent is not healthy.
    */
   start(missing: () => string | undefined): void;
 };
@@ -96,13 +101,16 @@ export function createHostUpgrade(options: {
   let ownSha256: Promise<string> | undefined;
   const own = () => (ownSha256 ??= sha256OfFile(RUNNING_BINARY));
   const trial = files && findTrial(files);
-  if (trial)
+  if (trial) {
+    // The process would otherwise be named after its temporary file, and `pgrep -x shoal` would miss it.
+    writeFileSync("/proc/self/comm", basename(files.program));
     log.info(
       { sha256: trial.sha256 },
       "Running the new binary; the upgrade is rolled back unless it passes its health check",
     );
+  }
 
-  const prepare = async ({ program: path }: TrialFiles, wish: ActivateRequest): Promise<string> => {
+  const prepare = async ({ program: path }: TrialFiles, wish: ActivateRequest) => {
     if (!(await patches.verify(wish.id))) {
       throw refuse("the uploaded patch is missing or has the wrong SHA-256; run the upgrade again");
     }
@@ -123,10 +131,10 @@ export function createHostUpgrade(options: {
       });
       if (made !== wish.sha256)
         throw refuse("the unpacked binary has the wrong SHA-256; run the upgrade again");
-      await requireCompatible(fresh, wish.level);
+      const { level } = await requireCompatible(fresh, wish.level);
       rmSync(tried, { force: true });
       linkSync(fresh, tried);
-      return tried;
+      return { path: tried, level };
     } finally {
       rmSync(fresh, { force: true });
     }
@@ -161,19 +169,26 @@ export function createHostUpgrade(options: {
       coming = { sha256: wish.sha256, atMs: Date.now() };
       const begun = coming;
       try {
-        const path = await prepare(files, wish);
+        const { path, level } = await prepare(files, wish);
         const reason = await options.reasonToStay();
         if (reason !== undefined) throw new ClusterError("unavailable", reason);
         forgetTrial(dir);
         log.info({ sha256: wish.sha256, path }, "Restarting with the new binary");
-        options.end(() => beginTrial(files, begun));
+        options.end(() => {
+          if (level < STANDBY_LEVEL) removeStandby(DEFAULT_SOCKET);
+          return beginTrial(files, begun);
+        });
       } catch (error) {
         coming = undefined;
         throw toOperatorError(error);
       }
     },
     start: (missing) => {
-      if (!files || !trial) return;
+      if (!files) return;
+      if (!trial) {
+        void refreshUnits(files.program, log);
+        return;
+      }
       followTrial(files, trial, {
         missing,
         settled: () => {
@@ -181,6 +196,7 @@ export function createHostUpgrade(options: {
             { path: files.program },
             "Upgrade committed: the new binary passed its health check",
           );
+          void refreshUnits(files.program, log);
           patches.sweep(0).catch((error: unknown) => {
             log.warn({ err: reasonOf(error) }, "Failed to remove the uploaded upgrade patch");
           });
@@ -188,6 +204,18 @@ export function createHostUpgrade(options: {
       });
     },
   };
+}
+
+async function refreshUnits(binary: string, log: Logger): Promise<void> {
+  try {
+    const paths = await updateUnits(binary);
+    if (paths.length > 0) log.info({ paths }, "Updated shoal's systemd units");
+  } catch (error) {
+    log.warn(
+      { err: reasonOf(error) },
+      "Failed to update shoal's systemd units; other units may be unable to use shoal's socket at boot and shutdown",
+    );
+  }
 }
 
 function refuse(why: string): ClusterError {
@@ -216,7 +244,7 @@ async function requireDiskSpace(dir: string): Promise<void> {
  * @throws {ClusterError} with code `failed-precondition` if it has the wrong architecture or its feature level is too
  * low.
  */
-async function requireCompatible(path: string, level: number): Promise<void> {
+async function requireCompatible(path: string, level: number): Promise<BinaryVersion> {
   const file = await open(path, "r");
   const head = Buffer.alloc(64);
   await file.read(head, 0, head.length, 0);
@@ -228,7 +256,7 @@ async function requireCompatible(path: string, level: number): Promise<void> {
     );
   }
   const version = await readBinaryVersion(path);
-  if (version.level >= level) return;
+  if (version.level >= level) return version;
   throw refuse(
     `shoal ${version.version} is too old for this cluster (feature level ${version.level}, required ${level}); use a newer version`,
   );

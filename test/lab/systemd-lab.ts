@@ -16,11 +16,12 @@ export type { SystemdLab };
 
 export function describeSystemdLab(
   title: string,
-  options: SystemdLabOptions & { isFullOnly?: boolean },
+  options: SystemdLabOptions & { isFullOnly?: boolean; obstacle?: string },
   body: (lab: () => SystemdLab) => void,
 ): void {
   const obstacle =
     (options.isFullOnly === true ? fullOnlyObstacle : undefined) ??
+    options.obstacle ??
     labSkipReason({ agents: true, tools: ["systemd-nspawn", "debootstrap"] });
   let created: SystemdLab | undefined;
   const lab = () => {

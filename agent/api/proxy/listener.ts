@@ -1,9 +1,10 @@
 /** Listens on the Docker-compatible Unix socket and hands each client to connection.ts. */
-import { chmodSync, chownSync } from "node:fs";
+import { chmodSync, chownSync, renameSync, rmSync } from "node:fs";
 import { lstat, readFile, rmdir, unlink } from "node:fs/promises";
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { connectTo, destroyWhenGone, fdOf, isAlive, peerPidOf } from "../../host/socket-peer.ts";
+import { isOnStandby, switchToStandby } from "../../host/standby-socket.ts";
 import { type ClientLimits, createConnectionLimiter } from "./connection-limit.ts";
 import { type ProxyUpstreams, type ServedClient, serveClient } from "./connection.ts";
 
@@ -49,29 +50,34 @@ export function createApiProxy(options: ProxyUpstreams, limits?: Partial<ClientL
 }
 
 /**
- * Listens on `socketPath`, replacing a stale socket file. Returns the listener's descriptor, so that another process
- * can keep the socket open after this one exits.
+ * Listens on `socketPath`, replacing a stale or standby socket. Returns the listener's descriptor, so that
+ * another process can keep the socket open after this one exits.
  * @throws {ClusterError} with code `in-use` if another process serves the path, or the path is not a socket.
  */
 export async function startApiProxy(
   options: ApiProxyOptions,
 ): Promise<{ fd: number | undefined; close(): Promise<void> }> {
-  await removeStaleSocket(options.socketPath);
+  const { socketPath } = options;
+  if (!isOnStandby(socketPath)) await removeStaleSocket(socketPath);
   const gid = process.getuid?.() === 0 ? await dockerGroupId() : undefined;
   const front = createApiProxy(options, options.limits);
+  // Bind another path and rename it, so that clients find the standby socket or this one at every moment.
+  const boundPath = `${socketPath}.new`;
+  rmSync(boundPath, { force: true });
   await new Promise<void>((resolve, reject) => {
     front.server.once("error", reject);
-    front.server.listen(options.socketPath, resolve);
+    front.server.listen(boundPath, resolve);
   });
   // The socket is safe until its group and mode are set here, because the usual umask lets only root connect. Do not
   // use `await` below: a connection could then be served before the caller has started the upstream servers.
-  if (gid !== undefined) chownSync(options.socketPath, 0, gid);
-  chmodSync(options.socketPath, SOCKET_MODE);
+  if (gid !== undefined) chownSync(boundPath, 0, gid);
+  chmodSync(boundPath, SOCKET_MODE);
+  renameSync(boundPath, socketPath);
   return {
     fd: fdOf(front.server),
     close: async () => {
+      switchToStandby(socketPath);
       await front.close();
-      await unlink(options.socketPath).catch(ignoreMissing);
     },
   };
 }

@@ -16,6 +16,7 @@ import {
   withEndpoint,
 } from "./endpoint-options.ts";
 import { orExit } from "./or-exit.ts";
+import { addSystemdCommands } from "./systemd.ts";
 import { TOPICS } from "./topics.ts";
 import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
 import type { ApiCertificateFlags } from "./api-certs.ts";
@@ -162,6 +163,7 @@ function addSocketAndNetworkCommands(program: Command): void {
       const { keepSocket } = await import("../../socket/keeper.ts");
       await keepSocket(flags);
     });
+  addSystemdCommands(program);
 
   const net = program.command("net").description("Diagnose the cluster network");
   net

@@ -6,6 +6,7 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { createLogger } from "../../host/logger.ts";
+import { isOnStandby } from "../../host/standby-socket.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 import { findLeftovers, type Leftovers, removeLeftovers } from "../../node/local/leftovers.ts";
 import { sweepNode } from "../../node/local/sweep.ts";
@@ -22,10 +23,12 @@ const NOTHING: Leftovers = { containers: [], networks: [] };
 export async function wipeHost(flags: WipeFlags, spawn: SpawnWorker): Promise<void> {
   const { dataDir, socket, engine } = flags;
   const isForced = flags.force === true;
-  const isServed = await fetch("http://shoal/_ping", { unix: socket }).then(
-    () => true,
-    () => false,
-  );
+  const isServed =
+    !isOnStandby(socket) &&
+    (await fetch("http://shoal/_ping", { unix: socket }).then(
+      () => true,
+      () => false,
+    ));
   if (isServed)
     refuse(`Cannot wipe this host while a shoal agent is running on ${socket}: stop it first`);
   if (existsSync(join(dataDir, "node.json")) && !isForced) {
