@@ -1,7 +1,7 @@
 /**
  * Encodes and signs certificates and certificate requests. The typed ASN.1 structures of @peculiar/asn1-x509 do all
- * encoding, and node:crypto signs. The higher-level @peculiar/x509 produces the same bytes, but takes two to three times
- * as long, because it serializes and parses each field repeatedly.
+ * encoding, and node:crypto signs. The higher-level @peculiar/x509 produces the same bytes, but takes two to three
+ * times as long, because it serializes and parses each field repeatedly.
  *
  * Import this file only on demand (issue.ts), because the libraries cost memory.
  */
