@@ -1,6 +1,6 @@
 /**
  * Triggers the checks that compare the kernel's overlay networking state with the desired state, both periodically and
- * on kernel link events.
+ * on kernel link and routing rule events.
  */
 import { type LinkMonitor, startLinkMonitor } from "./kernel/link-monitor.ts";
 import { isMeshDevice } from "./plan/names.ts";
@@ -9,6 +9,8 @@ import { isMeshDevice } from "./plan/names.ts";
 const CHECK_PERIOD_MS = 5_000;
 /** The delay before reacting to a new bridge port, so that ports added together are handled together. */
 const PORT_DELAY_MS = 15;
+/** The delay before reacting to a foreign routing rule, because a VPN adds several in a row. */
+const RULE_DELAY_MS = 50;
 /**
  * How long after a bridge's link event to check the firewall again. By then Docker has added its iptables rules for the
  * bridge.
@@ -33,9 +35,17 @@ export function watchHost(options: {
 }): HostWatch {
   const { check } = options;
   let portTimer: Timer | undefined;
+  let ruleTimer: Timer | undefined;
   let recheckTimer: Timer | undefined;
   const checkTimer = setInterval(check, options.checkPeriodMs ?? CHECK_PERIOD_MS);
   const monitor = startLinkMonitor(options.commandPrefix, (event) => {
+    if (event.type === "rule") {
+      ruleTimer ??= setTimeout(() => {
+        ruleTimer = undefined;
+        check();
+      }, RULE_DELAY_MS);
+      return;
+    }
     if (event.type === "device") {
       options.onDevice();
       if (isMeshDevice(event.name)) check();
@@ -57,6 +67,7 @@ export function watchHost(options: {
     stop: () => {
       clearInterval(checkTimer);
       clearTimeout(portTimer);
+      clearTimeout(ruleTimer);
       clearTimeout(recheckTimer);
       monitor.stop();
     },

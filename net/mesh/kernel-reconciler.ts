@@ -9,9 +9,16 @@ import type { RunningBackend } from "./backends/running.ts";
 import type { Encryption } from "./encryption/encryption.ts";
 import { changedRouting } from "./kernel/diff.ts";
 import { addCounts, type DriftCounts } from "./kernel/drift.ts";
-import { encryptionInputRules, natTunnelRule, PEER_DISCOVERY_RULE } from "./kernel/firewall.ts";
+import {
+  ENCRYPTION_OUTPUT_RULE,
+  encryptionInputRules,
+  NAT_TUNNEL_OUTPUT_RULE,
+  natTunnelRule,
+  PEER_DISCOVERY_RULE,
+} from "./kernel/firewall.ts";
 import type { Interface } from "./kernel/observe.ts";
 import type { MeshPlan } from "./plan/plan.ts";
+import { type ForeignRulesByFamily, withVpnBypass } from "./plan/vpn-bypass.ts";
 import type { Routing } from "./routing.ts";
 
 export type KernelReconciler = {
@@ -46,6 +53,15 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
   const firewall = createFirewallReconciler(parts);
   let applied: MeshPlan | undefined;
   let settledDevices = "";
+  /** The policy routing rules of other software, as of the last time that the kernel was read. */
+  let foreign: ForeignRulesByFamily = {};
+
+  /** Reads the kernel's routing state, and adapts the plan to the rules of other software. */
+  const observe = async (plan: MeshPlan) => {
+    const found = await routing.observe(plan.ipv6 !== undefined);
+    foreign = found.foreign ?? {};
+    return { plan: withVpnBypass(plan, foreign), found };
+  };
 
   const applyRouting: typeof routing.apply = async (...round) => {
     try {
@@ -61,9 +77,10 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
     apply: async (plan, before) => {
       const encrypted = await encryption.begin(plan.encryption, before, false);
       const { plan: wanted, found } =
-        applied && !encrypted.isLinkNew
-          ? changedRouting(applied, plan)
-          : { plan, found: await routing.observe(plan.ipv6 !== undefined) };
+        // The IPv6 rules of other software are unknown until the first IPv6 network.
+        applied && !encrypted.isLinkNew && (applied.ipv6 || !plan.ipv6)
+          ? changedRouting(withVpnBypass(applied, foreign), withVpnBypass(plan, foreign))
+          : await observe(plan);
       applied = undefined;
       await applyRouting(wanted, found, () => backend.current().apply(plan.filter, plan.filter6));
       await firewall.follow(plan, before);
@@ -83,9 +100,9 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
     repair: async (plan, before) => {
       const counts: DriftCounts = {};
       const encrypted = await encryption.begin(plan.encryption, before, true);
-      const found = await routing.observe(plan.ipv6 !== undefined);
+      const { plan: wanted, found } = await observe(plan);
       applied = undefined;
-      const repaired = await applyRouting(plan, found, async () => {
+      const repaired = await applyRouting(wanted, found, async () => {
         Object.assign(counts, await backend.current().repair());
       });
       Object.assign(counts, repaired);
@@ -123,17 +140,32 @@ function createFirewallReconciler({
    * `isHeard` is true if this node listened for NAT tunnel connections.
    */
   let made:
-    | { hasIpv6: boolean; hasEncryption: boolean; isAlone: boolean; isHeard: boolean }
+    | {
+        hasIpv6: boolean;
+        hasEncryption: boolean;
+        isAlone: boolean;
+        isHeard: boolean;
+        hasNatTunnel: boolean;
+      }
     | undefined;
   /** The interface indexes of the bridges that existed at the last check. */
   let knownBridges = new Set<number>();
   let bridgeSeenMs = Number.NEGATIVE_INFINITY;
   const writeRules = ({ filter, ipv6, passage }: MeshPlan) =>
-    routing.repairFirewall(filter.dataPathPort, backend.current().inputRules, ipv6 !== undefined, [
-      ...encryptionInputRules(filter.encryptedPort),
-      ...(isAlone() ? [PEER_DISCOVERY_RULE] : []),
-      ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
-    ]);
+    routing.repairFirewall(
+      filter.dataPathPort,
+      backend.current().inputRules,
+      ipv6 !== undefined,
+      [
+        ...encryptionInputRules(filter.encryptedPort),
+        ...(isAlone() ? [PEER_DISCOVERY_RULE] : []),
+        ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
+      ],
+      [
+        ...(filter.encryptedPort === undefined ? [] : [ENCRYPTION_OUTPUT_RULE]),
+        ...(passage ? [NAT_TUNNEL_OUTPUT_RULE] : []),
+      ],
+    );
   return {
     /** Updates the firewall's accept rules if the desired state needs different rules than before. */
     follow: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
@@ -142,12 +174,14 @@ function createFirewallReconciler({
         hasEncryption: plan.encryption !== undefined,
         isAlone: isAlone(),
         isHeard: plan.passage?.isHeard === true,
+        hasNatTunnel: plan.passage !== undefined,
       };
       const isEncryptionNew = wanted.hasEncryption && !made?.hasEncryption;
       const isAsMade =
         made?.hasIpv6 === wanted.hasIpv6 &&
         made.isAlone === wanted.isAlone &&
-        made.isHeard === wanted.isHeard;
+        made.isHeard === wanted.isHeard &&
+        made.hasNatTunnel === wanted.hasNatTunnel;
       if (!isAsMade || isEncryptionNew) await writeRules(plan);
       if (!made) knownBridges = new Set(bridgesOf(interfaces));
       made = wanted;

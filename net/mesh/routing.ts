@@ -6,13 +6,7 @@
 import { ClusterError } from "../../core/errors.ts";
 import { commandReaders, errorSummary, errorLinesOf, type RunCommand } from "./backends/backend.ts";
 import { observedDevice } from "./kernel/device.ts";
-import {
-  diffRouting,
-  diffSysctls,
-  observedAddresses6,
-  type RoutingState,
-  type RoutingState6,
-} from "./kernel/diff.ts";
+import { diffRouting, diffSysctls, observedAddresses6, type RoutingState } from "./kernel/diff.ts";
 import type { DriftCounts } from "./kernel/drift.ts";
 import {
   planFirewall,
@@ -25,6 +19,7 @@ import {
 import { isBridgeName, MESH_DEVICE, NAT_TUNNEL_DEVICE, ROUTE_PROTOCOL } from "./plan/names.ts";
 import {
   type Interface,
+  parseForeignRules,
   parseForwarding,
   parseInterfaces,
   parseNeighbours,
@@ -70,6 +65,8 @@ export type Routing = {
     hasIpv6: boolean,
     /** Additional accept rules for the IPv4 INPUT chain. */
     rules4?: readonly string[],
+    /** Accept rules for the IPv4 OUTPUT chain. */
+    outputRules?: readonly string[],
   ): Promise<number>;
   wipe(dataPathPort: number): Promise<void>;
 };
@@ -207,10 +204,10 @@ export function kernelRouting(run: RunCommand): Routing {
       ]);
       return drifted.length;
     },
-    repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = []) => {
+    repairFirewall: async (dataPathPort, backendRules, hasIpv6, rules4 = [], outputRules = []) => {
       const accepts = [...backendRules, ...rules4];
       const repairs4 = await repairFilter((listing) =>
-        planFirewall(listing, dataPathPort, accepts),
+        planFirewall(listing, dataPathPort, accepts, outputRules),
       );
       const repairs = repairs4 + (await repairFirewall6(backendRules, hasIpv6));
       const raw6 = hasIpv6 ? await repairRaw("ip6tables", planRaw) : 0;
@@ -257,7 +254,7 @@ function createCommands(run: RunCommand) {
   };
   const interfaces = async () => parseInterfaces(await read(["ip", "-j", "-d", "addr", "show"]));
 
-  const observe6 = async (found: Interface[]): Promise<RoutingState6> => {
+  const observe6 = async (found: Interface[]) => {
     const proto = ["proto", String(ROUTE_PROTOCOL)];
     const [neighbours, routes, rules, proxies] = await Promise.all([
       read(["ip", "-j", "-6", "neigh", "show", "nud", "permanent"]),
@@ -265,13 +262,14 @@ function createCommands(run: RunCommand) {
       read(["ip", "-j", "-6", "rule", "show"]),
       read(["ip", "-j", "-6", "neigh", "show", "proxy"]),
     ]);
-    return {
+    const six = {
       addresses: observedAddresses6(found),
       neighbours: parseNeighbours6(neighbours),
       routes: parseRoutes6(routes),
       rules: parseRules(rules),
       proxies: parseProxies(proxies),
     };
+    return { six, foreign: parseForeignRules(rules) };
   };
   const observe = async (hasIpv6: boolean): Promise<RoutingState> => {
     const [found, neighbours, forwarding, routes, rules] = await Promise.all([
@@ -281,13 +279,15 @@ function createCommands(run: RunCommand) {
       read(["ip", "-j", "-4", "route", "show", "table", "all", "proto", String(ROUTE_PROTOCOL)]),
       read(["ip", "-j", "-4", "rule", "show"]),
     ]);
+    const ipv6 = hasIpv6 || observedAddresses6(found).size > 0 ? await observe6(found) : undefined;
     return {
       ...observedDevice(found, MESH_DEVICE),
       neighbours: parseNeighbours(neighbours),
       forwarding: parseForwarding(forwarding),
       routes: parseRoutes(routes),
       rules: parseRules(rules),
-      ...(hasIpv6 || observedAddresses6(found).size > 0 ? { six: await observe6(found) } : {}),
+      ...(ipv6 ? { six: ipv6.six } : {}),
+      foreign: { ipv4: parseForeignRules(rules), ipv6: ipv6?.foreign },
     };
   };
   return { read, readOfDevice, batch, interfaces, observe };

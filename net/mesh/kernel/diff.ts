@@ -31,6 +31,7 @@ import { compareLines, countDrift, type DriftKind } from "./drift.ts";
 import type { Interface } from "./observe.ts";
 import type { MeshPlan, MeshProxy, MeshRoute, MeshSysctl } from "../plan/plan.ts";
 import { differenceOf } from "../plan/lists.ts";
+import type { ForeignRulesByFamily } from "../plan/vpn-bypass.ts";
 import { routeLine, ruleLine } from "./render.ts";
 
 /**
@@ -42,6 +43,8 @@ export type RoutingState = DeviceState & {
   rules: Map<string, string>;
   /** The IPv6 routing state. Absent if IPv6 is not in use. */
   six?: RoutingState6;
+  /** The policy routing rules of other software. Set only in a state that was read from the kernel. */
+  foreign?: ForeignRulesByFamily;
 };
 export type RoutingState6 = Record<
   "addresses" | "neighbours" | "routes" | "rules" | "proxies",

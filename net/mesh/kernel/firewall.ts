@@ -11,6 +11,7 @@
  * - Further down in FORWARD, and first in Docker's isolation chain: standby jumps to DOCKER-USER (`standbyCommands`).
  * - In INPUT, if the host filters it: accept rules for DNS from shoal's bridges, for VXLAN (shoal's own rules admit
  *   only peers), for health checks and image layers between nodes, and for IPsec if a network is encrypted.
+ * - In OUTPUT, if the host filters it: accept rules for the link-local addresses on shoal's own devices.
  * - In the raw table: an accept rule for packets from the VXLAN devices.
  *
  * Other software edits these chains too, so rules are deleted only by content and in one transaction
@@ -18,12 +19,16 @@
  */
 import {
   DNS_SERVER_PORT,
+  ENCRYPTED_DEVICE,
+  ENCRYPTED_PROBE_SUBNETS,
   encryptedPort,
   IPVS_MARK,
   LAYER_PORT,
   MARK_PERMIT,
   MESH_DEVICE,
   MESH_DEVICE_PREFIX,
+  NAT_TUNNEL_DEVICE,
+  NAT_TUNNEL_SUBNETS,
   NEIGHBOUR_PORT,
   natTunnelPort,
 } from "../plan/names.ts";
@@ -68,11 +73,23 @@ const OLD_DNS_RULES = ["tcp", "udp"].map(
   (protocol) => `-i ${BRIDGE_PATTERN} -p ${protocol} -m ${protocol} --dport 53 -j ACCEPT`,
 );
 
-/** Returns the IPv4 INPUT rules for IPsec: ESP, and the decrypted VXLAN packets. */
+/** Returns the IPv4 INPUT rules for IPsec: ESP, the decrypted VXLAN packets, and the probes of `shoal net doctor`. */
 export function encryptionInputRules(port: number | undefined): string[] {
   if (port === undefined) return [];
-  return [`-p esp ${TAGGED_ACCEPT}`, acceptUdp(port)];
+  return [
+    `-p esp ${TAGGED_ACCEPT}`,
+    acceptUdp(port),
+    `-i ${ENCRYPTED_DEVICE} -p tcp -m tcp --dport ${NEIGHBOUR_PORT} -j ACCEPT`,
+  ];
 }
+
+/**
+ * The OUTPUT rules for shoal's link-local addresses. Oracle Cloud's images reject TCP and UDP to all of 169.254.0.0/16,
+ * to protect the instance services there. These rules match shoal's own devices, so that protection is unchanged.
+ */
+export const NAT_TUNNEL_OUTPUT_RULE = `-d ${NAT_TUNNEL_SUBNETS[0]} -o ${NAT_TUNNEL_DEVICE} ${TAGGED_ACCEPT}`;
+export const ENCRYPTION_OUTPUT_RULE = `-d ${ENCRYPTED_PROBE_SUBNETS[0]} -o ${ENCRYPTED_DEVICE} ${TAGGED_ACCEPT}`;
+const OUTPUT_RULES = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE];
 
 /** Accepts LAN peer discovery (agent/node/offline/peer-discovery.ts). Used only while no manager is reachable. */
 export const PEER_DISCOVERY_RULE = acceptUdp(NEIGHBOUR_PORT);
@@ -142,15 +159,17 @@ export function planFirewall(
   output: string,
   dataPathPort: number,
   backendRules: readonly string[] = [],
+  outputRules: readonly string[] = [],
 ): string[][] {
   const { chains, policies } = parseChains(output);
   return [
     ...userChainCommands(chains),
-    ...inputCommands(chains, policies, inputRules(dataPathPort, backendRules), [
+    ...acceptCommands("INPUT", chains, policies, inputRules(dataPathPort, backendRules), [
       ...OLD_DNS_RULES,
       PEER_DISCOVERY_RULE,
       natTunnelRule(dataPathPort),
     ]),
+    ...acceptCommands("OUTPUT", chains, policies, outputRules, OUTPUT_RULES),
   ];
 }
 
@@ -233,25 +252,27 @@ function isStandbyRule(rule: string): boolean {
   return STANDBY_JUMPS.includes(rule) || USER_RULES.includes(rule);
 }
 
-function inputCommands(
+/** Returns the commands that add the accept rules `ours` to a chain, unless the chain accepts everything anyway. */
+function acceptCommands(
+  chain: "INPUT" | "OUTPUT",
   chains: Chains,
   policies: ReadonlyMap<string, string>,
   ours: readonly string[],
   /**
-   * Rules that are obsolete, or that only some configurations need. They are deleted from INPUT unless they are also in
+   * Rules that are obsolete, or that only some configurations need. They are deleted unless they are also in
    * `ours`.
    */
   passing: readonly string[] = [],
 ): string[][] {
-  const found = chains.get("INPUT") ?? [];
+  const found = chains.get(chain) ?? [];
   const isOver = (rule: string) => passing.includes(rule) && !ours.includes(rule);
-  const input = found.filter((rule) => !isOver(rule));
-  const removal = found.filter(isOver).map((rule) => `-D INPUT ${rule}`.split(" "));
+  const rules = found.filter((rule) => !isOver(rule));
+  const removal = found.filter(isOver).map((rule) => `-D ${chain} ${rule}`.split(" "));
   const isOurs = (rule: string) => ours.includes(rule) || / -j S[HI]-/.test(rule);
-  if (policies.get("INPUT") === "ACCEPT" && input.every(isOurs)) return removal;
+  if (policies.get(chain) === "ACCEPT" && rules.every(isOurs)) return removal;
   // Only ensure that the rules exist. Enforcing their position would fight with other firewall tools.
-  const missing = ours.filter((rule) => !input.includes(rule));
-  return [...removal, ...missing.map((rule) => `-I INPUT 1 ${rule}`.split(" "))];
+  const missing = ours.filter((rule) => !rules.includes(rule));
+  return [...removal, ...missing.map((rule) => `-I ${chain} 1 ${rule}`.split(" "))];
 }
 
 /** Returns the IPv6 INPUT rules. Neighbour discovery needs ICMPv6, and DNS is served over IPv4 only. */
@@ -269,7 +290,7 @@ export function planFirewall6(output: string, backendRules: readonly string[] = 
     policies.get("FORWARD") === "ACCEPT" && (chains.get("FORWARD") ?? []).length === 0;
   return [
     ...(chains.has(USER_CHAIN) || !isForwardOpen ? userChainCommands(chains) : []),
-    ...inputCommands(chains, policies, inputRules6(backendRules)),
+    ...acceptCommands("INPUT", chains, policies, inputRules6(backendRules)),
   ];
 }
 
@@ -304,6 +325,7 @@ function removalCommands(output: string, ownInputRules: readonly string[]): stri
     ...remove(ISOLATION_CHAIN, [...STANDBY_JUMPS, ...USER_RULES]),
     ...surplusJumps(chains),
     ...remove("INPUT", ownInputRules),
+    ...remove("OUTPUT", OUTPUT_RULES),
   ];
 }
 

@@ -1,14 +1,16 @@
 /**
- * Streams kernel link events from a long-lived `ip -o monitor link`. The events only make repairs faster: the periodic
- * drift check finds the same changes without them.
+ * Streams kernel link and routing rule events from a long-lived `ip -o monitor`. The events only make repairs faster:
+ * the periodic drift check finds the same changes without them.
  */
-import { isBridgeName, isMeshDevice } from "../plan/names.ts";
+import { isBridgeName, isMeshDevice, RULE_FIRST_PRIORITY } from "../plan/names.ts";
 
 export type LinkEvent =
   /** A port on one of shoal's bridges was added or changed. */
   | { type: "port" }
   /** One of shoal's bridges or VXLAN devices was added, changed or removed. */
-  | { type: "device"; name: string };
+  | { type: "device"; name: string }
+  /** Other software added or removed a policy routing rule that comes before shoal's. */
+  | { type: "rule" };
 
 export type LinkMonitor = { stop(): void };
 
@@ -16,13 +18,17 @@ export type LinkMonitor = { stop(): void };
  * A shell command that runs `ip monitor` until standard input closes, so that a killed agent leaves no process behind.
  * The shell closes its own copy of standard output, so the agent sees end of file when `ip` exits.
  */
-const MONITOR = "ip -o monitor link </dev/null & exec >/dev/null; read -r _; kill $!";
+const MONITOR = "ip -o monitor link rule </dev/null & exec >/dev/null; read -r _; kill $!";
 const RESTART_DELAY_MS = 1_000;
 /** Far longer than any real line. A longer unterminated line is discarded. */
 const LINE_BYTES_MAX = 65_536;
 
-/** Parses a line of `ip -o monitor link`. Returns undefined for devices that are not shoal's. */
+/** Parses a line of `ip -o monitor link rule`. Returns undefined for events that do not affect shoal. */
 export function parseLinkEvent(line: string): LinkEvent | undefined {
+  // Shoal's own rules in that range are jumps, so they cause no event.
+  const priority = /^(?:\[[^\]]*\])?(?:Deleted )?(\d+):\t.* lookup /.exec(line)?.[1];
+  if (priority !== undefined)
+    return Number(priority) < RULE_FIRST_PRIORITY ? { type: "rule" } : undefined;
   const master = / master (\S+)/.exec(line)?.[1];
   if (master !== undefined && isBridgeName(master)) return { type: "port" };
   const name = /^(?:\[[^\]]*\])?(?:Deleted )?\d+: ([^:@\s]+)/.exec(line)?.[1];

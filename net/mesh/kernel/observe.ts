@@ -15,10 +15,14 @@ import {
   RULE_ENCRYPTED_CLOSE_PRIORITY,
   RULE_ENCRYPTED_PRIORITY,
   RULE_FIRST_PRIORITY,
+  RULE_OVERLAY_PRIORITY,
+  RULE_RESERVED_PRIORITY_MAX,
 } from "../plan/names.ts";
 import { neighbourKey6, neighbourLine6, proxyLine, routeLine6 } from "./ipv6-lines.ts";
 import { bypassRule } from "../plan/node-plan.ts";
+import { hostBlock } from "../plan/addresses.ts";
 import type { MeshRoute } from "../plan/plan.ts";
+import type { ForeignRules } from "../plan/vpn-bypass.ts";
 import { fdbLine, neighbourLine, routeLine, ruleLine } from "./render.ts";
 
 export type Interface = {
@@ -84,6 +88,8 @@ type RuleJson = {
   iif?: string;
   /** The rule's source selector, which is `all` if the rule matches any source. */
   src?: string;
+  dst?: string;
+  dstlen?: number;
 };
 /** The fields that shoal's rules can have in `ip -j rule` output. Source: iproute2, ip/iprule.c. */
 const RULE_FIELDS: ReadonlySet<string> = new Set(
@@ -243,16 +249,36 @@ export function parseProxies(text: string): Map<string, string> {
 export function parseRules(text: string): Map<string, string> {
   const lines = new Map<string, string>();
   for (const entry of parseList<RuleJson>(text)) {
-    const { priority, src = "all", fwmark, iif } = entry;
+    const { priority, src = "all", fwmark, iif, dst, dstlen, goto } = entry;
+    if (priority !== undefined && dst !== undefined && goto === RULE_OVERLAY_PRIORITY) {
+      const to = dstlen === undefined ? hostBlock(dst) : `${dst}/${dstlen}`;
+      const line = ruleLine({ priority, to, goto });
+      lines.set(line, line);
+    }
     const isPlain = src === "all" && Object.keys(entry).every((name) => RULE_FIELDS.has(name));
     // Skip rules with selectors that shoal never uses. They belong to other software, even if their priority is in
     // shoal's range.
     if (priority === undefined || !isPlain || (fwmark ?? iif) === undefined) continue;
     const line = lineOfRule({ ...entry, priority });
     const isOurs = isOurPriority(priority) && hasOurSelector(entry);
-    if (isOurs || line === ruleLine(bypassRule)) lines.set(line, line);
+    if (isOurs || line === ruleLine({ ...bypassRule, priority })) lines.set(line, line);
   }
   return lines;
+}
+
+/**
+ * Parses `ip -j rule` into the position of other software's rules that could route overlay traffic. Returns undefined
+ * if there are none. Rules that reject packets do not count, so an administrator's early `prohibit` stays in force.
+ */
+export function parseForeignRules(text: string): ForeignRules | undefined {
+  const rules = parseList<RuleJson>(text);
+  const isLocal = ({ table }: RuleJson) => table === "local" || table === "255";
+  const first = rules.find((rule) => {
+    const { priority = 0, table } = rule;
+    const isAhead = priority > RULE_RESERVED_PRIORITY_MAX && priority < RULE_FIRST_PRIORITY;
+    return isAhead && table !== undefined && !isLocal(rule);
+  })?.priority;
+  return first === undefined ? undefined : { first, local: rules.find(isLocal)?.priority ?? 0 };
 }
 
 function lineOfRule(entry: RuleJson & { priority: number }): string {

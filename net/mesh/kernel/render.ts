@@ -624,6 +624,7 @@ export function routeLine(route: MeshRoute): string {
 /** Returns the canonical `ip rule` arguments for a rule. */
 export function ruleLine(rule: MeshRule): string {
   const target = "goto" in rule ? `goto ${rule.goto}` : `lookup ${rule.table}`;
+  if ("to" in rule) return `pref ${rule.priority} to ${rule.to} ${target}`;
   if ("from" in rule) return `pref ${rule.priority} iif ${rule.from} ${target}`;
   const mark = rule.mark === 0 ? "0" : hex(rule.mark);
   return `pref ${rule.priority} fwmark ${mark}/${hex(rule.mask)} ${target}`;

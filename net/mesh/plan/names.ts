@@ -26,6 +26,13 @@ export const ROUTE_PROTOCOL = 117;
  * for node index 8. The priority must be below 100, where NetBird's rules start.
  */
 export const RULE_BYPASS_PRIORITY = 90;
+/**
+ * Shoal never moves a rule ahead of a foreign rule with this priority or a lower one. That keeps priorities free for
+ * rules that are added without one, and lets an administrator override shoal's routing.
+ */
+export const RULE_RESERVED_PRIORITY_MAX = 10;
+/** The priority of a no-op `ip rule`. Packets to overlay addresses jump to it, past the rules of other software. */
+export const RULE_OVERLAY_PRIORITY = 19_997;
 /** The priority of the `ip rule` that lets packets without shoal's fwmark skip the per-peer rules. */
 export const RULE_GATE_PRIORITY = 19_999;
 /**
@@ -135,6 +142,9 @@ export function encryptedPort(dataPathPort: number): number {
 type IndexBlocks = { marked: number; beyond: number };
 const PROBE_BLOCKS: IndexBlocks = { marked: 0xa9fe_1000, beyond: 0xf054_0000 };
 const NAT_TUNNEL_BLOCKS: IndexBlocks = { marked: 0xa9fe_2000, beyond: 0xf053_0000 };
+
+/** The subnets of the addresses that `encryptedProbeAddress` returns. */
+export const ENCRYPTED_PROBE_SUBNETS = ["169.254.16.0/20", "240.84.0.0/16"] as const;
 
 function indexAddress(blocks: IndexBlocks, index: number): string {
   return formatIpv4((isMarked({ index }) ? blocks.marked : blocks.beyond) + index);

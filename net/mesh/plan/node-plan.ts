@@ -104,7 +104,7 @@ export function planRules(peers: Peer[]): MeshRule[] {
  * Returns a no-op `ip rule` that serves only as the target of `goto` rules. It never matches, because it selects node
  * index 0, which no node has.
  */
-function jumpTargetRule(priority: number): MeshRule {
+export function jumpTargetRule(priority: number): MeshRule {
   return { priority, mark: returnMark(0), mask: RETURN_MASK, table: RETURN_TABLE };
 }
 

@@ -115,6 +115,7 @@ export type MeshRoute = {
 export type MeshRule =
   | { priority: number; mark: number; mask: number; goto: number }
   | { priority: number; mark: number; mask: number; table: number }
+  | { priority: number; to: string; goto: number }
   | { priority: number; from: string; goto: number }
   | { priority: number; from: string; table: number };
 export type MeshSysctl = {

@@ -1,5 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import {
+  ENCRYPTION_OUTPUT_RULE,
+  NAT_TUNNEL_OUTPUT_RULE,
   natTunnelRule,
   planFirewall,
   planFirewall6,
@@ -167,6 +169,25 @@ describe("planFirewall", () => {
     ]);
     const accepts = closed.map((command) => command.replace("-I INPUT 1", "-A INPUT"));
     expect(plan(text("-P INPUT DROP", "-P FORWARD DROP", ...forward, ...accepts))).toEqual([]);
+  });
+
+  test("OUTPUT gets accepts only if it filters, and only while they are needed", () => {
+    const of = (wanted: string[], ...rules: string[]) =>
+      planFirewall(
+        text("-P OUTPUT ACCEPT", ...rules.map((rule) => `-A OUTPUT ${rule}`)),
+        4_789,
+        [],
+        wanted,
+      )
+        .map((command) => command.join(" "))
+        .filter((command) => command.includes(" OUTPUT "));
+    const both = [NAT_TUNNEL_OUTPUT_RULE, ENCRYPTION_OUTPUT_RULE];
+    const filter = "-d 169.254.0.0/16 -j InstanceServices";
+    expect(of(both)).toEqual([]);
+    expect(of(both, "-m conntrack --ctstate NEW -j SH-REFUSE")).toEqual([]);
+    expect(of(both, filter)).toEqual(both.map((rule) => `-I OUTPUT 1 ${rule}`));
+    expect(of(both, ...both, filter)).toEqual([]);
+    expect(of([], ...both, filter)).toEqual(both.map((rule) => `-D OUTPUT ${rule}`));
   });
 
   test("the accepts of port 53 that 0.2.0 added are removed", () => {

@@ -71,6 +71,15 @@ test("the Docker network of an IPv6 overlay has both subnets", () => {
   ]);
 });
 
+test("parseLinkEvent reports the routing rules of other software, and not shoal's own", () => {
+  expect(parseLinkEvent("89:\tnot from all fwmark 0xca6c lookup 51820")).toEqual({ type: "rule" });
+  expect(parseLinkEvent("Deleted 5270:\tfrom all lookup 52")).toEqual({ type: "rule" });
+  expect(parseLinkEvent("87:\tfrom all to 10.0.0.0/23 goto 19997")).toBeUndefined();
+  expect(
+    parseLinkEvent("20002:\tfrom all fwmark 0x80020000/0x8fff0000 lookup 117010002"),
+  ).toBeUndefined();
+});
+
 test("parseLinkEvent recognizes only shoal's devices and ports", () => {
   const port = "12: v1@if2: <BROADCAST,UP> mtu 1450 qdisc noqueue master sh40a11906 state UP";
   expect(parseLinkEvent(port)).toEqual({ type: "port" });
