@@ -126,8 +126,7 @@ them first (shoal help migration), then run docker -H unix://$socket swarm leave
 set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart Docker" ;;
   esac
   if has firewall-cmd && firewall-cmd --state >/dev/null 2>&1; then
-    # Engine 27 and later add a firewalld policy that allows traffic from other zones to their bridges.
-    if [ "$major" -lt 27 ]; then check_firewalld_devices; fi
+    check_firewalld_devices
     check_firewalld_ports
   fi
 }
@@ -152,8 +151,13 @@ check_firewalld_devices() {
     case $(firewall-cmd --get-zone-of-interface=$device 2>/dev/null) in
       trusted | docker) continue ;;
     esac
-    bad "firewalld zone that allows traffic from $device to containers" "run: \
-firewall-cmd --permanent --zone=trusted --add-interface=$device && firewall-cmd --reload"
+    remedy="run: firewall-cmd --permanent --zone=trusted --add-interface=$device && firewall-cmd --reload"
+    # Engine 27 and later add a firewalld policy that lets other zones reach their bridges, but not the host's ports.
+    if [ "$major" -lt 27 ]; then
+      bad "firewalld zone that allows traffic from $device to containers" "$remedy"
+    else
+      note "firewalld blocks shoal's internal ports on $device; to open them, $remedy"
+    fi
   done
 }
 

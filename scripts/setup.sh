@@ -57,6 +57,13 @@ if [ "$scope" = tests ]; then
   need etcd-client etcdctl
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
+  need wireguard-tools wg-quick
+  need wireguard-go wireguard-go
+  # The dependencies of firewalld. The tests only unpack firewalld itself, because installing it would enable it.
+  need dbus-daemon dbus-daemon
+  need python3-dbus /usr/lib/python3/dist-packages/dbus/__init__.py
+  need python3-gi /usr/lib/python3/dist-packages/gi/__init__.py
+  need python3-nftables /usr/lib/python3/dist-packages/nftables/__init__.py
   # These build and boot the lab's systemd hosts. Neither changes the machine's init system.
   need debootstrap debootstrap
   need systemd-container systemd-nspawn

@@ -8,12 +8,15 @@ import {
   MARK_PERMIT,
   MESH_DEVICE,
   natTunnelPort,
+  NEIGHBOUR_PORT,
 } from "../../net/mesh/plan/names.ts";
 import { overlayMtu } from "../../net/mesh/plan/docker-network.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
 import { FIREWALL_REMEDY, FIREWALL_PROBLEM } from "../engine/firewall.ts";
 import { checkEngineRules } from "./engine-rules.ts";
-import type { NodeFacts, PeerFact, TcpOutcome } from "./facts.ts";
+import { isReached, type NodeFacts, type PeerFact, type TcpOutcome } from "./facts.ts";
+import { checkFirewalld } from "./firewalld.ts";
+import { checkPolicyRouting } from "./policy-routing.ts";
 import { error, ok, warning } from "./report.ts";
 import { PINGS_MAX } from "./targets.ts";
 
@@ -36,6 +39,8 @@ export function checkNode(facts: NodeFacts): NetFinding[] {
     ...checkSettings(facts),
     ...checkFirewall(facts),
     ...checkEngineRules(facts),
+    ...checkFirewalld(facts),
+    ...checkPolicyRouting(facts),
     ...checkListeners(facts),
   ];
 }
@@ -154,7 +159,7 @@ export function checkTunnels(facts: NodeFacts): NetFinding[] {
           "tunnel",
           peer.hostname,
           `${peer.meshAddress} responds to ping through the tunnel, but TCP connections time out`,
-          `a firewall on ${peer.hostname} may drop TCP on ${MESH_DEVICE}: allow that traffic if nodes should reach each other there. On VMware (driver vmxnet3), checksum offload corrupts tunnelled TCP: on both hosts run ethtool -K DEVICE tx-checksum-ip-generic off (here: ${facts.devices?.underlay?.name ?? "the device of the data path address"})`,
+          `a firewall on ${peer.hostname} may drop TCP ${NEIGHBOUR_PORT} on ${MESH_DEVICE}: allow that traffic. On VMware (driver vmxnet3), checksum offload corrupts tunnelled TCP: on both hosts run ethtool -K DEVICE tx-checksum-ip-generic off (here: ${facts.devices?.underlay?.name ?? "the device of the data path address"})`,
         ),
       ];
     }
@@ -626,10 +631,6 @@ export function checkListeners({ listeners }: NodeFacts): NetFinding[] {
       `stop the process or move it to another port, or publish ${service} on another port (docker service update --publish-rm ${port} --publish-add …)`,
     ),
   );
-}
-
-function isReached(outcome: TcpOutcome): boolean {
-  return outcome.type === "connected" || outcome.type === "refused";
 }
 
 function describeOutcome(outcome: TcpOutcome): string {

@@ -9,6 +9,11 @@ export type TcpOutcome =
   | { type: "silent"; ms: number }
   | { type: "failed"; message: string };
 
+/** Returns true if the peer responded. A refused connection also proves that it is reachable. */
+export function isReached(outcome: TcpOutcome): boolean {
+  return outcome.type === "connected" || outcome.type === "refused";
+}
+
 export type PingOutcome = "answered" | "silent" | "too-big" | "no-tool";
 
 export type DnsOutcome =
@@ -76,6 +81,23 @@ export type EngineRulesFact = {
   networks: { network: string; rules: string[] }[];
 };
 
+export type FirewalldZone = {
+  name: string;
+  isDefault: boolean;
+  acceptsAll: boolean;
+  interfaces: string[];
+  sources: string[];
+  /** The open ports, such as `4789/udp` or `2000-3000/tcp`, and the open IP protocols. */
+  open: string[];
+};
+
+export type PolicyRoutingFact = {
+  /** Overlay traffic that a rule of other software routes through the wrong device. */
+  diverted: { traffic: string; device: string; table: string; priority: number }[];
+  /** Routes of other software that cover subnets of overlay networks. */
+  overlaps: { route: string; device: string; table: string; networks: string[] }[];
+};
+
 export type NodeFacts = {
   nodeId: string;
   hostname: string;
@@ -133,6 +155,10 @@ export type NodeFacts = {
    * rules cannot be read.
    */
   engineRules?: EngineRulesFact;
+  /** Absent if firewalld is not running. */
+  firewalld?: FirewalldZone[] | "timeout";
+  /** Absent if no other software has a policy routing rule ahead of shoal's. */
+  policyRouting?: PolicyRoutingFact;
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];
 };

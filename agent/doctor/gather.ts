@@ -8,12 +8,18 @@
  */
 import { randomUUID } from "node:crypto";
 import { emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
-import { MESH_DEVICE } from "../../net/mesh/plan/names.ts";
+import { MESH_DEVICE, NEIGHBOUR_PORT } from "../../net/mesh/plan/names.ts";
 import { parseIpv4 } from "../../core/ipv4.ts";
 import type { Interface } from "../../net/mesh/kernel/observe.ts";
 import { parseHostPort, DEFAULT_RPC_PORT } from "../host/address.ts";
 import { missingInBoth } from "./engine-rules.ts";
-import type { NodeFacts, PeerFact, PeerTarget, TcpOutcome } from "./facts.ts";
+import {
+  isReached,
+  type NodeFacts,
+  type PeerFact,
+  type PeerTarget,
+  type TcpOutcome,
+} from "./facts.ts";
 import type { DnsQuestion, Probes } from "./probes.ts";
 import { chooseTargets, PINGS_MAX } from "./targets.ts";
 
@@ -29,8 +35,11 @@ const PINGS_AT_ONCE_MAX = 8;
 /** Pings are abandoned this long before the overall deadline, so that there is time to report the peer's TCP result. */
 const PINGS_SPARE_MS = 200;
 const ROUND_TRIPS_MAX = 16;
-/** An unused port (tcpmux). If the tunnel works, the peer's kernel refuses the connection. */
-export const UNUSED_PORT = 1;
+/**
+ * The port at which tunnels are probed. Each agent opens it in its host's iptables rules. Usually nothing listens
+ * there, so the peer's kernel refuses the connection.
+ */
+const TUNNEL_PROBE_PORT = NEIGHBOUR_PORT;
 
 /** The sysctls to read, as paths under /proc/sys. check-node.ts has the expected values. */
 export const SETTINGS = [
@@ -62,7 +71,6 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   const deviceNames = new Set((devices ?? []).map((device) => device.name));
   const targets = chooseTargets(table, deviceNames, options.turn);
   const overlayMtu = devices?.find((device) => device.name === MESH_DEVICE)?.mtu;
-  const port = targets.published.has(UNUSED_PORT) ? UNUSED_PORT + 1 : UNUSED_PORT;
 
   /**
    * The task list, reloaded from disk before failed probes are retried. If a task is no longer ready in this list, its
@@ -81,7 +89,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   };
 
   const gate = createConcurrencyLimit(PINGS_AT_ONCE_MAX);
-  const lookAtPeer = createPeerProbe({ probes, gate, inTime, tryTwice, port, overlayMtu });
+  const lookAtPeer = createPeerProbe({ probes, gate, inTime, tryTwice, overlayMtu });
 
   /** Probes all targets in parallel and returns the results that arrive before the deadline. */
   const each = async <T, R>(
@@ -92,7 +100,7 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     return seen.filter((fact): fact is Awaited<R> => fact !== undefined);
   };
 
-  const engineRulesSeen = inTime(confirmedEngineRules(probes));
+  const otherSoftware = gatherOtherSoftware(probes, table, inTime);
   const unknownName = `shoal-doctor-${randomUUID().slice(0, 8)}`;
   const [mesh, peers, managers, endpoints, ports, dns, conntrack, values, firewall, listeners] =
     await Promise.all([
@@ -131,13 +139,12 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
     ]);
 
   // Parallel probes delay each other, so measure the round-trip times again, one at a time.
-  const quiet = await inTime(measureRoundTrips(probes, peers.slice(0, ROUND_TRIPS_MAX), port));
+  const quiet = await inTime(measureRoundTrips(probes, peers.slice(0, ROUND_TRIPS_MAX)));
 
   const newest = second.table ? await inTime(second.table) : undefined;
   const stillReady = new Set(
     [...(newest?.endpoints.values() ?? [])].flatMap((one) => (one.isReady ? [one.taskId] : [])),
   );
-  const engineRules = await engineRulesSeen;
   const [count, max] = conntrack ?? [];
   return {
     nodeId: settings?.nodeId ?? "",
@@ -168,8 +175,26 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
       }),
     ),
     ...(firewall ? { firewall } : {}),
-    ...(engineRules ? { engineRules } : {}),
+    ...(await otherSoftware),
     listeners: listeners ?? [],
+  };
+}
+
+/** Reads the rules of the Docker Engine, firewalld and VPNs. */
+async function gatherOtherSoftware(
+  probes: Probes,
+  table: MeshTable,
+  inTime: ReturnType<typeof createDeadline>,
+): Promise<Pick<NodeFacts, "engineRules" | "firewalld" | "policyRouting">> {
+  const [engineRules, firewalld, policyRouting] = await Promise.all([
+    inTime(confirmedEngineRules(probes)),
+    inTime(probes.firewalld().then((zones) => (zones ? { firewalld: zones } : {}))),
+    inTime(probes.policyRouting(table)),
+  ]);
+  return {
+    ...(engineRules ? { engineRules } : {}),
+    ...(firewalld ?? { firewalld: "timeout" as const }),
+    ...(policyRouting ? { policyRouting } : {}),
   };
 }
 
@@ -202,17 +227,18 @@ function createPeerProbe(options: {
   gate: ReturnType<typeof createConcurrencyLimit>;
   inTime: ReturnType<typeof createDeadline>;
   tryTwice: (address: string, port: number, isGood: typeof isConnected) => Promise<TcpOutcome>;
-  port: number;
   overlayMtu: number | undefined;
 }) {
-  const { probes, gate, inTime, tryTwice, port, overlayMtu } = options;
+  const { probes, gate, inTime, tryTwice, overlayMtu } = options;
   const ping = (address: string, sizeBytes: number) =>
     gate(() => probes.ping(address, sizeBytes, TCP_TIMEOUT_MS));
   const lookAtPeer = async (peer: PeerTarget, place: number): Promise<PeerFact> => {
     const { encryptedAddress } = peer;
     const [tcp, encryptedTcp] = await Promise.all([
-      tryTwice(peer.meshAddress, port, isReached),
-      encryptedAddress === undefined ? undefined : tryTwice(encryptedAddress, port, isReached),
+      tryTwice(peer.meshAddress, TUNNEL_PROBE_PORT, isReached),
+      encryptedAddress === undefined
+        ? undefined
+        : tryTwice(encryptedAddress, TUNNEL_PROBE_PORT, isReached),
     ]);
     const fact: PeerFact = { ...peer, tcp, ...(encryptedTcp ? { encryptedTcp } : {}) };
     if (place >= PINGS_MAX || overlayMtu === undefined) return fact;
@@ -260,20 +286,16 @@ function isConnected(outcome: TcpOutcome): boolean {
   return outcome.type === "connected";
 }
 
-/** Returns true if the peer responded. A refused connection also proves that it is reachable. */
-function isReached(outcome: TcpOutcome): boolean {
-  return outcome.type === "connected" || outcome.type === "refused";
-}
-
 /** Probes the reachable peers again, sequentially, for accurate round-trip times. */
 async function measureRoundTrips(
   probes: Probes,
   peers: readonly PeerFact[],
-  port: number,
 ): Promise<TcpOutcome[]> {
   const outcomes: TcpOutcome[] = [];
   for (const { meshAddress, tcp } of peers) {
-    const quiet = isReached(tcp) ? await probes.tcp(meshAddress, port, TCP_TIMEOUT_MS) : tcp;
+    const quiet = isReached(tcp)
+      ? await probes.tcp(meshAddress, TUNNEL_PROBE_PORT, TCP_TIMEOUT_MS)
+      : tcp;
     outcomes.push(isReached(quiet) ? quiet : tcp);
   }
   return outcomes;

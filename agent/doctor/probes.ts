@@ -2,10 +2,12 @@
  * The I/O of `shoal net doctor`: TCP connections, DNS queries, pings and reads of host state. All operations are
  * read-only and have timeouts.
  */
+import { existsSync } from "node:fs";
 import { readdir, readFile, readlink } from "node:fs/promises";
 import { connect } from "node:net";
 import dnsPacket from "dns-packet";
 import { ClusterError } from "../../core/errors.ts";
+import type { MeshTable } from "../../net/endpoints/table.ts";
 import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../net/mesh/kernel/observe.ts";
 import { engineUsesIptables } from "../host/engine-config.ts";
@@ -13,6 +15,8 @@ import { hasEngineTable } from "../engine/firewall.ts";
 import { createEngine } from "../engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
 import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
+import { parseZones } from "./firewalld.ts";
+import { readPolicyRouting } from "./policy-routing.ts";
 import { parseDnsOutcome, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
 
 export type DnsQuestion = { type: "A" | "PTR"; name: string };
@@ -34,6 +38,8 @@ export type Probes = {
   setting(path: string): Promise<number | undefined>;
   firewall(): Promise<NodeFacts["firewall"]>;
   engineRules(): Promise<NodeFacts["engineRules"]>;
+  firewalld(): Promise<NodeFacts["firewalld"]>;
+  policyRouting(table: MeshTable): Promise<NodeFacts["policyRouting"]>;
   /** Returns the host's listening TCP ports, each with its socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
   /** Maps socket inodes to the processes that own them. */
@@ -91,6 +97,8 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
       };
     },
     engineRules: () => readEngineRules(options.engineSocket, run),
+    firewalld: () => readFirewalld(run),
+    policyRouting: (table) => readPolicyRouting(run, table),
     listeners: async () => {
       const texts = await Promise.all(
         ["/proc/net/tcp", "/proc/net/tcp6"].map((path) => readFile(path, "utf8").catch(() => "")),
@@ -99,6 +107,16 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
     },
     processes: findProcesses,
   };
+}
+
+async function readFirewalld(run: RunCommand): Promise<NodeFacts["firewalld"]> {
+  // firewall-cmd is slow to report that the daemon is not running, so first look for the daemon's directory.
+  if (!existsSync("/run/firewalld")) return undefined;
+  const [zones, defaultZone] = await Promise.all([
+    run(["firewall-cmd", "--list-all-zones"]),
+    run(["firewall-cmd", "--get-default-zone"]),
+  ]);
+  return zones.code === 0 ? parseZones(zones.stdout, defaultZone.stdout.trim()) : undefined;
 }
 
 async function readEngineRules(

@@ -214,7 +214,8 @@ describe("install.sh", () => {
     engine("29.1.0", "nftables");
     const newest = await check();
     expect(newest).toContain('set "firewall-backend": "iptables"');
-    expect(newest).not.toContain("--zone=trusted");
+    expect(newest).not.toMatch(/MISSING {2}firewalld/);
+    expect(newest).toMatch(/note {5}firewalld.*--zone=trusted --add-interface=shmesh /);
     engine("20.10.24", "iptables");
     expect(await check()).toMatch(/MISSING {2}firewalld.*--zone=trusted --add-interface=shmesh /);
   });

@@ -116,6 +116,8 @@ describe("a node", () => {
         setting: async () => undefined,
         firewall: async () => undefined,
         engineRules: async () => undefined,
+        firewalld: async () => undefined,
+        policyRouting: async () => undefined,
         listeners: async () => [],
         processes: async () => new Map(),
       },

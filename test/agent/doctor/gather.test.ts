@@ -16,7 +16,7 @@ const device = (name: string, mtu: number, address?: string) => ({
 
 function makeProbes(set: Partial<Probes> = {}): Probes {
   return {
-    tcp: async (_address, port) => ({ type: port === 1 ? "refused" : "connected", ms: 1 }),
+    tcp: async (_address, port) => ({ type: port === 2_378 ? "refused" : "connected", ms: 1 }),
     ping: async () => "answered",
     dns: async () => ({ type: "answered", code: "NXDOMAIN", isAuthority: true, ms: 1 }),
     dnsOf: async () => ({ type: "answered", code: "NOERROR", isAuthority: true, ms: 2 }),
@@ -28,6 +28,8 @@ function makeProbes(set: Partial<Probes> = {}): Probes {
     setting: async (path) => (path.endsWith("count") ? 5 : path.endsWith("max") ? 50 : 1),
     firewall: async () => ({ forward: [], user: [] }),
     engineRules: async () => undefined,
+    firewalld: async () => undefined,
+    policyRouting: async () => undefined,
     listeners: async () => [
       { port: 8_080, inode: "7" },
       { port: 22, inode: "8" },
@@ -78,7 +80,7 @@ describe("gatherFacts", () => {
         tcp: async (address, port): Promise<TcpOutcome> => {
           tried.push(`${address}:${port}`);
           if (address === "10.101.0.22") return { type: "silent", ms: 1 };
-          return { type: port === 1 ? "refused" : "connected", ms: 1 };
+          return { type: port === 2_378 ? "refused" : "connected", ms: 1 };
         },
       }),
     });
@@ -97,10 +99,12 @@ describe("gatherFacts", () => {
           port === 80 ? never : Promise.resolve({ type: "connected" as const, ms: 1 }),
         ping: () => never,
         firewall: () => never,
+        firewalld: () => never,
       }),
     });
     expect(facts.mesh.type).toBe("unknown");
     expect(facts.firewall).toBeUndefined();
+    expect(facts.firewalld).toBe("timeout");
     expect(facts.endpoints.every(({ port }) => port === 9_000)).toBeTrue();
     expect(facts.leftOut.endpoints).toBeGreaterThan(0);
   });
