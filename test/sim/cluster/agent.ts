@@ -62,6 +62,7 @@ import { emptyStateFile } from "./state-store.ts";
 import { startStateThread } from "./state-thread.ts";
 import { createThreadChannel } from "./threads.ts";
 import type { Process } from "./virtual-time.ts";
+import { shutDownTasks } from "../../../agent/node/lifecycle/host-shutdown.ts";
 
 const SESSION_CONNECT_TIMEOUT_MS = 2_000;
 const MESH_MS = 60;
@@ -99,6 +100,10 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
       if (now.state.type === "member") rebuildState(life, now.state, 0);
     },
     stop: () => stopNode(life, "restarts"),
+    shutDown: async () => {
+      await shutDownTasks(life);
+      await stopNode(life, "shuts-down");
+    },
   };
 }
 
@@ -379,7 +384,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     managersLost: () => toReconciler(() => reconciler.managersLost()),
     followClock: () => undefined,
     moved: () => undefined,
-    stopTasks: () => Promise.reject(new Error("The simulator has no graceful host shutdown")),
+    stopTasks: () => reconciler.stopTasks(),
     askMesh: async (type) => {
       throw new ClusterError("not-implemented", `The simulator has no mesh to handle ${type}`);
     },

@@ -39,6 +39,8 @@ export type ClusterFaults = {
   stateLossRate: number;
   /** Graceful restarts of an agent. */
   restartsPerSecond: number;
+  /** Graceful reboots of a host. Only the `reboots` profile has them. */
+  rebootsPerSecond?: number;
   pausesPerSecond: number;
   pauseMsMax: number;
   fsyncMsMax: number;
@@ -115,16 +117,22 @@ const ONE_VERSION = {
   raiseAfterMs: 2_000,
 };
 
-/** Each profile is used by 15% of seeds. The remaining seeds mix all kinds of faults. */
-const PROFILES = { "power-cuts": drawPowerCuts, "late-news": drawLateNews, silences: drawSilences };
+const PROFILES = {
+  "power-cuts": drawPowerCuts,
+  "late-news": drawLateNews,
+  silences: drawSilences,
+  reboots: drawReboots,
+};
 export type ProfileName = keyof typeof PROFILES;
 export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // These are the keys of PROFILES.
+/** Each of these profiles is used by 15% of seeds. The remaining seeds mix all kinds of faults. */
+const DRAWN_PROFILES: ProfileName[] = ["power-cuts", "late-news", "silences"];
 const PROFILE_RATE = 0.15;
 
 /** Draws the fault configuration for a seed. `name` forces a profile. */
 export function drawFaults(random: Random, name?: ProfileName): ClusterFaults {
   const faults = drawIndependent(random);
-  const drawn = PROFILE_NAMES[Math.floor(random.next() / PROFILE_RATE)];
+  const drawn = DRAWN_PROFILES[Math.floor(random.next() / PROFILE_RATE)];
   const profile = name ?? drawn;
   return profile === undefined ? faults : { ...faults, ...PROFILES[profile](random) };
 }
@@ -159,6 +167,14 @@ function drawSilences(random: Random): Partial<ClusterFaults> {
     managerCount: random.next() < 0.4 ? 1 : 3,
     workerCount: whole(2, 5),
     safetyMs: whole(30_000, 120_000),
+  };
+}
+
+/** A profile that adds graceful reboots, which may overlap, to the seed's other faults. */
+function drawReboots(random: Random): Partial<ClusterFaults> {
+  return {
+    rebootsPerSecond: 0.05 + random.next() * 0.25,
+    safetyMs: 30_000 + random.next() * 30_000,
   };
 }
 

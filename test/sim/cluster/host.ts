@@ -64,6 +64,8 @@ export type AgentRun = {
   session(): Session | undefined;
   /** Stops the agent gracefully, like SIGTERM. */
   stop(): Promise<void>;
+  /** Like `stop`, but the host is shutting down, so the agent first takes its tasks out of service. */
+  shutDown(): Promise<void>;
   closeFiles(): void;
   /** Notifies the manager that the leader found its state to have diverged. */
   stateDiffers(): void;

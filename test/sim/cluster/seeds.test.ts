@@ -12,6 +12,10 @@ describe("Cluster: fixed seeds", () => {
     });
   }
 
+  test.each([4, 5, 6, 12, 13, 20])("seed %d converges after graceful reboots", (seed) => {
+    expect(simulateCluster({ seed, profile: "reboots" }).violations).toEqual([]);
+  });
+
   test("the same seed produces the same trace", () => {
     const tell = () => {
       const lines: string[] = [];

@@ -57,7 +57,7 @@ import {
   type ProfileName,
 } from "./faults.ts";
 import { createRecorder, type Recorder } from "./history.ts";
-import { createSimHost, type HostContext, type SimHost } from "./host.ts";
+import { type AgentRun, createSimHost, type HostContext, type SimHost } from "./host.ts";
 import { killHostAgent, startHostAgent } from "./lives.ts";
 import { createSimNetwork, type SimNetwork } from "./network.ts";
 import { type Clock, EPOCH_MS, installVirtualTime, type VirtualTime } from "./virtual-time.ts";
@@ -728,6 +728,8 @@ function startFaults(sim: Simulation): void {
     const host = pick(random, hosts);
     host?.engine.goAway(random.next() * faults.engineAwayMsMax, random.next() < 0.5);
   });
+  if (faults.rebootsPerSecond)
+    repeat(sim, faults.rebootsPerSecond, () => reboot(sim, pick(random, hosts)));
   repeat(sim, faults.containerDeathsPerSecond * hosts.length, () =>
     pick(random, hosts)?.engine.endOne(),
   );
@@ -787,6 +789,25 @@ function crashSoon(sim: Simulation, host: SimHost): void {
 function startLater(sim: Simulation, host: SimHost): void {
   sim.world.schedule(sim.random.next() * sim.faults.downMsMax, () => {
     if (!host.life) startHostAgent(host, sim.context);
+  });
+}
+
+const shuttingDown = new WeakSet<AgentRun>();
+
+/** Reboots the host gracefully, unless its agent crashes first. */
+function reboot(sim: Simulation, host: SimHost | undefined): void {
+  const life = host?.life;
+  if (!host || !life || shuttingDown.has(life)) return;
+  shuttingDown.add(life);
+  sim.trace(host.name, "reboots");
+  const powerOff = () => {
+    if (host.life !== life) return;
+    killHostAgent(host, sim.context, { isPowerCut: false, why: "for a reboot" });
+    host.engine.goAway(sim.random.next() * 1_000, true);
+    startLater(sim, host);
+  };
+  sim.time.post(life.process, 0, () => {
+    void life.shutDown().then(() => sim.world.schedule(0, powerOff));
   });
 }
 

@@ -2,7 +2,7 @@
  * Checks that unreachable nodes do not cause healthy tasks to be disrupted:
  *
  * 1. A running task is stopped only because of a user's action, or when another task serves its slot. User actions are
- *    updating, scaling or removing the service, and changing or removing the node.
+ *    updating, scaling or removing the service, and changing, rebooting or removing the node.
  * 2. While a node's agent is restarting after a shutdown notice, its tasks are not replaced, unless it is drained.
  * 3. More than half of the nodes are never marked down at once.
  *
@@ -59,6 +59,7 @@ export function silenceRules(options: {
       !history.nodes.has(task.nodeId ?? "") ||
       // A drain moves one task at a time and waits for successors, so it has no time limit.
       history.nodes.get(task.nodeId ?? "")?.spec.Availability === "drain" ||
+      history.nodes.get(task.nodeId ?? "")?.description?.shutdown !== undefined ||
       entry.atMs - (orderedAtMs.get(task.nodeId ?? "") ?? -Infinity) < ORDER_MS_MAX;
     // The managers may not know that the container runs, if its node was cut off before reporting it.
     const isKnownToRun = task.status.state === "running" && ranUntilMs(task.id) === Infinity;

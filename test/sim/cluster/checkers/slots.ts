@@ -2,9 +2,9 @@
  * Checks these rules whenever a task is allowed to start in a slot:
  *
  * 1. No other live task of the slot has the desired state `running`, except an outdated one whose node was down. With
- *    start-first, only tasks of the same spec conflict, unless their node was drained.
+ *    start-first, only tasks of the same spec conflict, unless their node was drained or shut down.
  * 2. Its predecessor has stopped, has lost its node, or has had 60 s to stop. Start-first updates are exempt.
- * 3. If its predecessor of the same spec exited, the restart delay has passed.
+ * 3. If its predecessor of the same spec exited, the restart delay has passed, unless a shutdown stopped it.
  *
  * A stateful task must wait for its predecessor indefinitely, unless that task's node was removed.
  *
@@ -41,6 +41,8 @@ export function slotRules(options: {
   const facts = new Map<string, Facts>();
   /** The index at which each node was last down, drained or removed. */
   const lostAtIndex = new Map<string, number>();
+  /** The index at which each node was last shutting down. */
+  const shutdownAtIndex = new Map<string, number>();
 
   const wasLostSince = (nodeId: string | undefined, index: number) =>
     (lostAtIndex.get(nodeId ?? "") ?? 0) >= index;
@@ -69,7 +71,10 @@ export function slotRules(options: {
     // spec may stay only if its node was drained or down.
     const wasAway = (other: Task) =>
       wasLostSince(other.nodeId, facts.get(other.id)?.placedAtIndex ?? 0);
-    const mayStay = (other: Task) => other.specVersion !== task.specVersion || wasAway(other);
+    const wasMoved = (other: Task) =>
+      (shutdownAtIndex.get(other.nodeId ?? "") ?? 0) >= (facts.get(other.id)?.createdAtIndex ?? 0);
+    const mayStay = (other: Task) =>
+      other.specVersion !== task.specVersion || wasAway(other) || wasMoved(other);
     // An outdated task whose node reconnected during the update serves until the new task runs.
     const isBack = (other: Task) => other.specVersion !== task.specVersion && wasAway(other);
     const rivals = wanted.filter((other) => !(isStartFirst ? mayStay(other) : isBack(other)));
@@ -108,6 +113,7 @@ export function slotRules(options: {
     if (!own || !previous || diedAtMs === undefined || diedAtMs > own.createdAtMs) return;
     const { other } = previous;
     if (other.specVersion !== task.specVersion || other.desiredState === "remove") return;
+    if (other.status.isInterrupted) return;
     if (wasLostSince(other.nodeId, previous.facts?.placedAtIndex ?? 0)) return;
     const delayMs = (task.spec.RestartPolicy?.Delay ?? RESTART_DELAY_NS_DEFAULT) / 1e6;
     const toleranceMs = 100 + 2 * clockSkewMsMax + 4 * clockDrift * (delayMs + nowMs);
@@ -126,6 +132,7 @@ export function slotRules(options: {
           change.object.status.state === "down" ||
           change.object.spec.Availability === "drain";
         if (isLost) lostAtIndex.set(change.id, entry.index);
+        if (change.object.description?.shutdown) shutdownAtIndex.set(change.id, entry.index);
         return;
       }
       if (change.table !== "task") return;
