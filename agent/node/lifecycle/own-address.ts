@@ -130,6 +130,7 @@ export function followAddress(
 /**
  * Wraps `connect` for a manager's connections to itself. A host often cannot reach its own mapped public address,
  * because its router lacks hairpin NAT or a security group blocks it. The manager then switches to its local address.
+ * It tries the public address first, because nodes on 0.2.0 choose their paths by the source address of its session.
  */
 export function withLocalFallback<Options extends { addr: string }, Connection>(
   connect: (options: Options) => Promise<Connection>,
