@@ -215,7 +215,7 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
 }
 
 function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task[] {
-  if (kind === "service") return view.tasksByService(id);
+  if (kind === "service") return [...view.tasksByService(id), ...view.standbysByService(id)];
   const task = view.task(id);
   return task ? [task] : [];
 }
@@ -247,7 +247,7 @@ function startedTasks(tasks: readonly Task[], past: Pick<LogRequest, "tail" | "s
     const { nodeId, status, desiredState } = task;
     if (nodeId === undefined) {
       if (!isTaskDead(status.state) && desiredState === "running") unplaced.push(task.id);
-    } else if (taskStateAtLeast(status.state, "starting")) {
+    } else if (taskStateAtLeast(status.state, "starting") || status.startedAgain) {
       const wanted = byNode.get(nodeId) ?? [];
       wanted.push(requestedTask(task, nodeId, past));
       byNode.set(nodeId, wanted);

@@ -2,8 +2,9 @@
  * Restarts exited tasks while no manager is reachable. A manager would replace the task; the node instead restarts the
  * same container, following the service's restart policy. Tasks stopped by a host reboot restart without delay.
  *
- * Cron jobs also keep running on schedule, on the nodes where they last ran. Schedules use this node's estimate of the
- * cluster's time (certificates/clock.ts). All other times use the host's clock, like container timestamps.
+ * Cron jobs also keep running on schedule, in their standby tasks (standby-runs.ts) or, if they have none, in the tasks
+ * of their last run. Schedules use this node's estimate of the cluster's time (certificates/clock.ts). All other times
+ * use the host's clock, like container timestamps.
  *
  * A task is not restarted if the managers are known to have seen its exit, because they have replaced it. If the
  * connection broke before their confirmation arrived, the restarted task and its replacement may both run until the
@@ -32,10 +33,18 @@ export type LocalRestarts = {
   runAtMs?: UnixMs;
   /** Set if the task had reached the state `running` before a restart. */
   wasRunning?: true;
+  /** Set for a cron job's standby task. */
+  isStandby?: true;
 };
 
 /** The maximum number of restart times kept per task. */
 const STARTS_MAX = 100;
+
+/** How long after the start of offline mode a standby task waits, so that its peers receive its first report. */
+const STANDBY_WAIT_MS = 3_000;
+
+/** How far the clocks of disconnected nodes may drift apart before they ignore each other's runs. */
+const RUN_AHEAD_MS_MAX = 3_600_000;
 
 export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefined;
 
@@ -54,27 +63,28 @@ export function planLocalRestart(
     nowMs: UnixMs;
     aheadMs: number;
     container: ObservedContainer | undefined;
+    isStandbyTurn?: boolean | undefined;
   },
 ): RestartDecision {
   const { status } = record;
   const { nowMs, aheadMs, container } = at;
-  const isWanted =
-    !task.isLeaving && (task.desiredState === "running" || task.desiredState === "complete");
-  if (!isWanted || !diedByItself({ ...task, status })) return undefined;
+  if (!mayStartLocally(task, record)) return undefined;
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
   if (stopsAfterMs(task.serviceLabels) !== undefined) return undefined;
   const retryAtMs = nextAttemptAtMs(task, record, nowMs);
   const clusterMs = nowMs - aheadMs;
-  const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record) : undefined;
+  const lastRunMs = retryAtMs === undefined ? lastRunAtMs(task, record, clusterMs) : undefined;
   // If the last run appears to be in the future, the clock was set back. Treat that run as having just finished.
-  if (lastRunMs !== undefined && lastRunMs > clusterMs + CLOCK_SKEW_MS_MAX) {
+  if (!task.standby && lastRunMs !== undefined && lastRunMs > clusterMs + CLOCK_SKEW_MS_MAX) {
     return { record: { ...record, overAtMs: clusterMs } };
   }
   const isRun = lastRunMs !== undefined;
+  if (isRun && task.standby && !at.isStandbyTurn) return undefined;
   const dueMs = isRun ? nextTimeOf(task.serviceLabels, lastRunMs) : retryAtMs;
   if (dueMs === undefined) return undefined;
-  const atMs = Math.max(isRun ? dueMs + aheadMs : dueMs, at.fromMs);
+  const fromMs = at.fromMs + (task.standby ? STANDBY_WAIT_MS : 0);
+  const atMs = Math.max(isRun ? dueMs + aheadMs : dueMs, fromMs);
   if (nowMs < atMs) return { atMs };
   const startsMs = isRun ? [] : (record.again?.startsMs ?? []);
   const begunAtMs = isRun ? clusterMs : record.again?.runAtMs;
@@ -101,6 +111,7 @@ export function planLocalRestart(
         ].slice(-STARTS_MAX),
         ...(begunAtMs === undefined ? {} : { runAtMs: begunAtMs }),
         ...(wasRunning ? { wasRunning } : {}),
+        ...(task.standby ? { isStandby: true } : {}),
       },
       status: {
         ...facts,
@@ -122,10 +133,23 @@ export function planLocalRestart(
   };
 }
 
+function mayStartLocally(task: AssignedTask, { status, again }: TaskRecord): boolean {
+  const { desiredState } = task;
+  const hasDied = diedByItself({ ...task, status });
+  if (task.standby) return desiredState === "ready" && (again ? hasDied : status.state === "ready");
+  return hasDied && !task.isLeaving && (desiredState === "running" || desiredState === "complete");
+}
+
 /** Returns the earliest time of the next restart, or undefined if the restart policy allows no restart. */
-function nextAttemptAtMs(task: Task, record: TaskRecord, nowMs: UnixMs): UnixMs | undefined {
+export function nextAttemptAtMs(
+  task: AssignedTask,
+  record: TaskRecord,
+  nowMs: UnixMs,
+): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
+  // A standby task retries only its own run, and only until a later run has started elsewhere.
+  if (task.standby && (again?.runAtMs ?? 0) < task.standby.lastRunAtMs) return undefined;
   // Do not restart a task if the managers have already handled its exit. The exception is a cron job run that this node
   // started while offline (`again.runAtMs`), because the managers do not know about that run.
   if (isTaskDead(task.status.state) && again?.runAtMs === undefined) return undefined;
@@ -156,7 +180,17 @@ export function jobRunEnded(
  * Returns the time of a cron job's last run. Returns undefined if the task is not a cron job, or if restart condition
  * `none` forbids running it again.
  */
-function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixMs | undefined {
+export function lastRunAtMs(
+  task: AssignedTask,
+  record: TaskRecord,
+  clusterMs: UnixMs,
+): UnixMs | undefined {
+  const { status, again, overAtMs, otherRunAtMs = 0 } = record;
+  if (task.standby) {
+    const ownMs = again ? (overAtMs ?? again.runAtMs ?? 0) : 0;
+    return latestRunAtMs([task.standby.lastRunAtMs, otherRunAtMs, ownMs], clusterMs);
+  }
+  if (task.hasStandby) return undefined;
   const isScheduled = task.serviceLabels[SCHEDULE_LABEL] !== undefined;
   if (!isScheduled || task.jobIteration === undefined) return undefined;
   if (task.spec.RestartPolicy?.Condition === "none") return undefined;
@@ -165,14 +199,21 @@ function lastRunAtMs(task: Task, { status, again, overAtMs }: TaskRecord): UnixM
   return overAtMs ?? Math.max(again?.runAtMs ?? task.createdAtMs, status.atMs);
 }
 
+/** Returns the latest of these times of runs, ignoring those that a wrong clock has put far in the future. */
+export function latestRunAtMs(timesMs: readonly UnixMs[], clusterMs: UnixMs): UnixMs {
+  return Math.max(0, ...timesMs.filter((atMs) => atMs <= clusterMs + RUN_AHEAD_MS_MAX));
+}
+
 /**
  * Returns the status to send to the managers, which reject a status that moves backwards.
  * - A task that is starting again is reported as running with `hasExited`. Otherwise the managers would keep its old
  *   status, and send it traffic before it is ready.
  * - If this node has started a cron job's next run, the task is reported as complete, because the run that the managers
  *   scheduled has finished.
+ * - A standby task is reported as ready until it is shut down, so that it keeps its addresses and secrets.
  */
 export function reportedStatus({ status, again }: TaskRecord): TaskStatus {
+  if (again?.isStandby && status.state !== "shutdown") return { ...status, state: "ready" };
   if (again === undefined || isTaskDead(status.state)) return status;
   if (again.runAtMs === undefined) {
     const isStartingAgain = again.wasRunning && status.state !== "running";

@@ -2,7 +2,10 @@
  * While no manager is reachable, publishes the state of this node's tasks for other nodes to use, and stores the time
  * at which contact with the managers was lost.
  */
-import type { UnixMs } from "../../core/ids.ts";
+import type { JobReport } from "../../core/objects/standby.ts";
+import type { EngineLink } from "./engine-link.ts";
+import { jobReports, type PeerJobs, standbyPeers, storeOtherRuns } from "./standby-runs.ts";
+import type { NodeId, UnixMs } from "../../core/ids.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import type { DesiredSet } from "./desired-set.ts";
 import type { OfflineMode } from "./offline-mode.ts";
@@ -37,6 +40,10 @@ export type OfflineReports = {
    * stopped a fixed time after that, and an agent restart must not reset this timer.
    */
   storeLossTime(): void;
+  /** Records a peer's report of its cron jobs. Reports are kept only while no manager is reachable. */
+  takeJobs(nodeId: NodeId, jobs: readonly JobReport[] | undefined): void;
+  /** Returns the peers' reports of their cron jobs, after storing the runs that they mention. */
+  peerJobs(): PeerJobs;
   /** From now on, publishes that no local task can receive traffic. Called when the host is shutting down. */
   withdrawAll(): void;
 };
@@ -44,17 +51,40 @@ export type OfflineReports = {
 export function createOfflineReports(deps: {
   set: DesiredSet;
   records: TaskRecords;
+  engine: Pick<EngineLink, "outage">;
   alone: OfflineMode;
   nowMs(): UnixMs;
+  /** Returns how far `nowMs` is ahead of the cluster's time. */
+  aheadMs(): number;
   output(output: ReconcilerOutput): void;
 }): OfflineReports {
-  const { set, records, alone, nowMs, output } = deps;
+  const { set, records, engine, alone, nowMs, output } = deps;
   let lastServing: string | undefined;
   let lastAwaited = "";
   let isWithdrawn = false;
   /** For each task that was published as serving, the time of its withdrawal, if any. */
   const published = new Map<string, UnixMs | undefined>();
+  const peers = new Map<NodeId, readonly JobReport[]>();
+  const localJobs = () => ({ tasks: set.now().tasks, nowMs: nowMs(), aheadMs: deps.aheadMs() });
+  const storeRuns = () => storeOtherRuns({ ...localJobs(), records }, peers);
+  const ownJobs = () => {
+    const reports = jobReports({ ...localJobs(), records: records.all });
+    // A node that can start nothing leaves the runs to its peers.
+    const mayStart = !isWithdrawn && !engine.outage();
+    if (!mayStart) for (const report of reports) delete report.rank;
+    return { jobs: reports, jobPeers: standbyPeers(set.now().tasks) };
+  };
   return {
+    takeJobs: (nodeId, jobs) => {
+      if (jobs === undefined || alone.lostAtMs() === undefined) peers.delete(nodeId);
+      else peers.set(nodeId, jobs);
+      storeRuns();
+    },
+    peerJobs: () => {
+      if (alone.lostAtMs() === undefined) peers.clear();
+      else storeRuns();
+      return peers;
+    },
     withdrawAll: () => {
       isWithdrawn = true;
     },
@@ -75,9 +105,10 @@ export function createOfflineReports(deps: {
         })
         .sort();
       const awaitingIds = desiredIds.filter((id) => records.all.get(id)?.status.isAwaitingPorts);
-      const text = `${taskIds.join()} ${awaitingIds.join()}`;
       const awaiting = awaitingIds.length > 0 ? { awaitingIds } : {};
-      if (text !== lastServing) output({ type: "serving", taskIds, ...awaiting });
+      const report = { taskIds, ...awaiting, ...(fromMs === undefined ? {} : ownJobs()) };
+      const text = JSON.stringify(report);
+      if (text !== lastServing) output({ type: "serving", ...report });
       lastServing = text;
       for (const [id, atMs] of published) published.set(id, atMs ?? nowMs());
       for (const id of taskIds) published.set(id, undefined);

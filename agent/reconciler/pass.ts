@@ -106,6 +106,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       nowMs: nowMs(),
       aheadMs: inputs.aheadMs,
       elsewhere: inputs.elsewhere,
+      peerJobs: offline.peerJobs(),
       aloneFromMs: alone.fromMs(),
       lostAtMs: alone.lostAtMs(),
       hostShutdown: inputs.hostShutdown,

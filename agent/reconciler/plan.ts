@@ -12,6 +12,7 @@ import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { managedNetworkIds } from "./container-spec.ts";
 import { conflictsWithNetwork } from "./networks.ts";
 import type { Observed } from "./observed.ts";
+import { isTurnOf, type PeerJobs } from "./standby-runs.ts";
 import { heldUntilMs, type RemoteTask } from "./start-order.ts";
 import {
   type Attempt,
@@ -46,6 +47,8 @@ export type PlanInput = {
   lostAtMs?: UnixMs | undefined;
   /** The tasks on other nodes that local tasks depend on. Absent until they are known. */
   elsewhere?: readonly RemoteTask[] | undefined;
+  /** The peers' reports of their cron jobs. */
+  peerJobs?: PeerJobs | undefined;
   hostShutdown?: HostShutdown | undefined;
 };
 
@@ -74,6 +77,10 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       aloneFromMs: input.aloneFromMs,
       stopAtMs,
       hostShutdown: input.hostShutdown,
+      isStandbyTurn:
+        task &&
+        input.aloneFromMs !== undefined &&
+        isTurnOf(task, input, input.peerJobs ?? new Map()),
       heldUntilMs: task && heldAfterBoot(task, input),
     });
     // Delay the start while another container of the same stateful slot is running. No timer is needed, because that
@@ -160,7 +167,8 @@ export function planNetworks(
   for (const task of input.tasks.values()) {
     const { status } = currentRecord(task, input.records.get(task.id));
     const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
-    if (isWanted && !isTaskDead(status.state)) {
+    // A standby task's container is started again for each run, and refers to its networks by their engine IDs.
+    if (isWanted && (task.standby || !isTaskDead(status.state))) {
       for (const id of managedNetworkIds(task, input.networks)) used.add(id);
     }
   }

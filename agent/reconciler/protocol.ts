@@ -1,6 +1,8 @@
 /** The messages between the main thread and the reconciler's worker thread. */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import type { EngineOutage } from "../../core/objects/engine-outage.ts";
+import type { NodeId } from "../../core/ids.ts";
+import type { JobReport } from "../../core/objects/standby.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
@@ -51,6 +53,11 @@ export type ReconcilerInput =
    * message.
    */
   | { type: "elsewhere"; tasks: RemoteTask[] }
+  /**
+   * Passes on a peer's report of its cron jobs. `jobs` is empty if the peer is unreachable, and undefined if it is up
+   * but reports none (standby-runs.ts).
+   */
+  | { type: "peer-jobs"; nodeId: NodeId; jobs: JobReport[] | undefined }
   /** Reports whether other nodes at this site (the same LAN) can supply images. */
   | { type: "site"; hasOthers: boolean }
   /** Sent in response to `image-wanted`, once the registry has resolved the image reference. */
@@ -95,6 +102,9 @@ export type ReconcilerOutput =
       taskIds: string[];
       /** The tasks that have started but are not listening yet. */
       awaitingIds?: string[];
+      /** The local tasks of cron jobs, and the peers whose reports they wait for. Present only in offline mode. */
+      jobs?: JobReport[];
+      jobPeers?: NodeId[];
     }
   /**
    * Lists the services that must be running before local tasks can restart. Sent after a reboot, if no manager is

@@ -16,7 +16,8 @@
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
 import { ClusterError } from "../../core/errors.ts";
-import type { UnixMs } from "../../core/ids.ts";
+import type { JobReport } from "../../core/objects/standby.ts";
+import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { createOfflineMode } from "./offline-mode.ts";
@@ -77,6 +78,8 @@ export type Reconciler = {
    * dependencies before it restarts.
    */
   runsElsewhere(tasks: readonly RemoteTask[]): void;
+  /** Records a peer's report of its cron jobs, or forgets the last one if `jobs` is undefined. */
+  peerJobs(nodeId: NodeId, jobs: readonly JobReport[] | undefined): void;
   /**
    * Updates the known offset between this host's clock and the cluster's time, which is used to run cron jobs on time.
    */
@@ -134,7 +137,15 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
   });
   const look = createEngineSnapshot({ ports, set, engine, observer, steps, records, networks });
   const alone = createOfflineMode(nowMs);
-  const offline = createOfflineReports({ set, records, alone, nowMs, output });
+  const offline = createOfflineReports({
+    set,
+    records,
+    engine,
+    alone,
+    nowMs,
+    aheadMs: () => inputs.aheadMs,
+    output,
+  });
   const processes = startProcessWatch({
     probes,
     set,
@@ -185,6 +196,10 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     },
     runsElsewhere: (tasks) => {
       inputs.elsewhere = tasks;
+      wake();
+    },
+    peerJobs: (nodeId, jobs) => {
+      offline.takeJobs(nodeId, jobs);
       wake();
     },
     followClock: (error) => {

@@ -85,6 +85,8 @@ export type TaskRecord = {
   engineStoppedAtMs?: UnixMs;
   /** For a job, the cluster time at which its run ended. */
   overAtMs?: UnixMs;
+  /** For a standby task, the cluster time of the latest run that another task performed (standby-runs.ts). */
+  otherRunAtMs?: UnixMs;
   /**
    * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
    * The node stops such tasks after a period without contact.
@@ -149,6 +151,8 @@ export type TaskSituation = {
    * without the managers.
    */
   heldUntilMs?: UnixMs | undefined;
+  /** True for the standby task that performs its cron job's next run (standby-runs.ts). */
+  isStandbyTurn?: boolean | undefined;
   /** The names of the engine networks that the container must be attached to. */
   wantedDockerNetworks: readonly string[];
   /** The networks in `wantedDockerNetworks` that do not exist in the engine. */
@@ -177,11 +181,14 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
 
-  if (isTaskDead(state)) {
+  // The managers see a standby task as ready even after a run, so it must still report its shutdown.
+  const isRetired =
+    record.again?.isStandby && task.desiredState === "remove" && state !== "shutdown";
+  if (isTaskDead(state) && !isRetired) {
     if (container?.state === "running") return stop(situation, container);
     // If the managers set the terminal status themselves, such as rejected or orphaned, accept it without reporting it
     // back.
-    return stepDead(task, record, situation);
+    return stepIdle(task, record, situation);
   }
   if (task.desiredState === "shutdown" || task.desiredState === "remove") {
     if (container?.state === "running") return stop(situation, container);
@@ -211,8 +218,8 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
     case "ready":
       return (
         stepMissing(task, record, situation) ??
-        (task.desiredState === "ready"
-          ? {}
+        (task.desiredState === "ready" && !record.again?.isStandby
+          ? stepIdle(task, record, situation)
           : report(task, record, situation, { state: "starting", message: "starting" }))
       );
     case "starting":
@@ -246,11 +253,18 @@ function stepHostShutdown(task: Task, record: TaskRecord, situation: TaskSituati
   return reportStep(task, { ...record, isStoppedForHost: true });
 }
 
-function stepDead(task: AssignedTask, record: TaskRecord, situation: TaskSituation): StepDecision {
+/** Decides whether a task that has exited, or is prepared, is started without a manager. */
+function stepIdle(task: AssignedTask, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { aloneFromMs, heldUntilMs = 0, nowMs, aheadMs = 0, container } = situation;
   if (aloneFromMs === undefined || situation.hostShutdown) return {};
   const fromMs = Math.max(aloneFromMs, heldUntilMs);
-  const again = planLocalRestart(task, record, { fromMs, nowMs, aheadMs, container });
+  const again = planLocalRestart(task, record, {
+    fromMs,
+    nowMs,
+    aheadMs,
+    container,
+    isStandbyTurn: situation.isStandbyTurn,
+  });
   if (!again) return {};
   return "record" in again ? reportStep(task, again.record) : { wakeAtMs: again.atMs };
 }

@@ -88,6 +88,9 @@ export function startReconcilerWorker(): void {
         case "elsewhere":
           running().runsElsewhere(input.tasks);
           return undefined;
+        case "peer-jobs":
+          running().peerJobs(input.nodeId, input.jobs);
+          return undefined;
         case "clock":
           running().followClock(input.error);
           return undefined;

@@ -10,6 +10,7 @@ import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Config, Secret } from "../objects/secret.ts";
+import type { StandbyPlan } from "../objects/standby.ts";
 import type { Task } from "../objects/task.ts";
 
 /**
@@ -143,6 +144,10 @@ export type AssignedTask = Task & {
    * not send it.
    */
   connectionDrainMs?: number;
+  /** Present for a cron job's standby task. */
+  standby?: StandbyPlan;
+  /** True if standby tasks perform this cron job's runs while no manager is reachable, instead of this task. */
+  hasStandby?: true;
 };
 
 export type AssignmentBodies = {

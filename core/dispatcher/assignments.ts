@@ -37,6 +37,7 @@ import {
   type NodeSettings,
   type ServiceEntry,
 } from "./assignment.ts";
+import { withStandbyPlan } from "./standby-plans.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
 export type AssignmentSet = ReadonlyMap<string, AssignmentItem>;
@@ -89,7 +90,10 @@ export function ownAssignments(
   }
   for (const task of view.tasksByNode(nodeId)) {
     if (!isAssigned(task)) continue;
-    const body = isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task);
+    const body = withStandbyPlan(
+      view,
+      isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
+    );
     items.set(`task/${task.id}`, { key: `task/${task.id}`, kind: "task", body });
     if (isTaskDead(task.status.state)) continue;
     for (const id of secretIdsOf(task.spec)) {
@@ -390,6 +394,8 @@ export function isSameItem(a: AssignmentItem, b: AssignmentItem): boolean {
 const TASK_DECIDED = [
   "desiredState",
   "isLeaving",
+  "standby",
+  "hasStandby",
   "spec",
   "networks",
   "ports",

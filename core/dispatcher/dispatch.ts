@@ -35,6 +35,7 @@ import {
   type SharedTable,
   markSharedDirty,
 } from "./shared-table.ts";
+import { nodesWithStandbyPlans } from "./standby-plans.ts";
 import {
   acknowledgeWithdrawals,
   awaitSessions,
@@ -367,6 +368,7 @@ function touchedNodes(
   let hasManager = false;
   let areAll = false;
   for (const change of changes) {
+    for (const nodeId of nodesWithStandbyPlans(view, change)) nodes.add(nodeId);
     switch (change.table) {
       case "task":
         if (change.object.nodeId !== undefined) nodes.add(change.object.nodeId);

@@ -8,6 +8,7 @@ import { planReaping } from "../orchestrator/reaper.ts";
 import { planReplicated } from "../orchestrator/replicated.ts";
 import { planScheduledRuns } from "../orchestrator/scheduled-runs.ts";
 import { planStackReaping } from "../orchestrator/stack-reaper.ts";
+import { planStandbyTasks } from "../orchestrator/standby-tasks.ts";
 import type { Planner } from "../store/plan.ts";
 import { planSchedule } from "../scheduler/schedule.ts";
 
@@ -23,6 +24,7 @@ export const PLANNERS: readonly Planner[] = [
   planGlobal,
   planScheduledRuns,
   planJobs,
+  planStandbyTasks,
   planAllocation,
   planSchedule,
   planDetachment,

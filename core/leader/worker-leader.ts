@@ -360,6 +360,7 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
  */
 function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
   const { wallMs, monotonicMs, after } = deps.time;
+  const electedMs = monotonicMs();
   const inFlight = new Set<string>();
   /** True if the state has changed since the planners last ran. */
   let isDirty = false;
@@ -404,7 +405,12 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
       !wasReconnectOnly && nodeStatusActions.some((action) => marksNodeUp(deps.view, action));
     const planned: Plan = wasReconnectOnly
       ? { actions: [], reasons: [] }
-      : planAll(deps.planners, { view: deps.view, nowMs, random: deps.random });
+      : planAll(deps.planners, {
+          view: deps.view,
+          nowMs,
+          random: deps.random,
+          leaderForMs: startedMs - electedMs,
+        });
     const endedMs = monotonicMs();
     earliestMs = endedMs + Math.min(endedMs - startedMs, PLAN_DELAY_MS_MAX);
     const actions = [...nodeStatusActions, ...planned.actions];

@@ -262,6 +262,8 @@ export type Task = ObjectMeta & {
   logDriver?: LogDriver;
   /** Jobs only: the number of the job run to which this task belongs. Source: SwarmKit, JobIteration. */
   jobIteration?: number;
+  /** True for a cron job's standby task (standby.ts), whose `jobIteration` is 0 and has no meaning. */
+  isStandby?: true;
   /** The generic resources assigned to the task. The scheduler sets them together with `nodeId`. */
   genericResources?: GenericResource[];
   /**

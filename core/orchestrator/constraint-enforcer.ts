@@ -40,7 +40,9 @@ export const planConstraintEnforcement: Planner = (input) => {
     const stranded = strandedTasks(draft, node);
     for (const task of stranded) stop(task, `${UNFIT} cannot start it: the Docker Engine is down`);
     if (node.spec.Availability !== "active") continue;
-    const tasks = input.view.tasksByNode(node.id).filter((task) => !stranded.includes(task));
+    const tasks = input.view
+      .tasksByNode(node.id)
+      .filter((task) => !task.isStandby && !stranded.includes(task));
     if (tasks.length === 0) continue;
     const verdicts = new Map<string, boolean>();
     const ended: Task[] = [];

@@ -31,7 +31,7 @@ export function strandedTasks(draft: PlanDraft, node: NodeObject): Task[] {
   const stranded = view.tasksByNode(node.id).filter((task) => {
     const { state } = task.status;
     const isUnstarted = taskStateAtLeast(state, "assigned") && state !== "running";
-    if (!shouldRun(task) || !isUnstarted || isTaskDead(state)) return false;
+    if (task.isStandby || !shouldRun(task) || !isUnstarted || isTaskDead(state)) return false;
     const service = view.service(task.serviceId);
     if (!service || service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
     const isGlobal = task.slot === 0;

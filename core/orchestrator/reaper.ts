@@ -56,7 +56,7 @@ export const planReaping: Planner = (input) => {
   const slots = new Map<string, Task[]>();
   const orphans = new Map<Task, string>();
   for (const task of input.view.tasks()) {
-    if (planRemoval(draft, task) || task.desiredState === "remove") continue;
+    if (planRemoval(draft, task) || task.desiredState === "remove" || task.isStandby) continue;
     const key = `${task.serviceId}/${slotKeyOf(task)}`;
     const slot = slots.get(key);
     if (slot) slot.push(task);

@@ -6,6 +6,7 @@
  * - A scheduled time is skipped if a run is still in progress. A run counts as in progress even if its tasks cannot be
  *   scheduled.
  * - If several scheduled times were missed while there was no leader, the job runs only once.
+ * - A run that a disconnected node started from a standby task (standby-tasks.ts) counts as the previous run.
  *
  * If the last run appears to be in the future, the clock has been set back. The run's time is then reset to now.
  */
@@ -17,14 +18,24 @@ import {
   replacesRuns,
 } from "../objects/job-schedule.ts";
 import type { Service } from "../objects/service.ts";
+import { isStandbyRunning } from "../objects/standby.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
 import { nodeFit } from "../placement/node-fit.ts";
-import { closeDraft, openDraft, updateService, wakeAt } from "../placement/plan-draft.ts";
+import {
+  closeDraft,
+  openDraft,
+  type PlanDraft,
+  updateService,
+  wakeAt,
+} from "../placement/plan-draft.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../placement/service-status.ts";
 import { shouldRun } from "../placement/slot.ts";
+
+/** How long an overdue run waits for reconnecting nodes, which may report that they have already performed it. */
+const REPORT_WAIT_MS = 15_000;
 
 export const planScheduledRuns: Planner = (input) => {
   const draft = openDraft(input);
@@ -37,8 +48,14 @@ export const planScheduledRuns: Planner = (input) => {
       updateService(draft, service, { jobStatus: { iteration, lastExecutionAtMs: nowMs } });
       continue;
     }
+    const offlineAtMs = lastOfflineRunAtMs(view, service, nowMs);
+    if (offlineAtMs > (lastExecutionAtMs ?? service.createdAtMs)) {
+      updateService(draft, service, { jobStatus: { iteration, lastExecutionAtMs: offlineAtMs } });
+      continue;
+    }
     if (!replacesRuns(service.spec) && !isOver(view, service)) continue;
-    if (atMs > nowMs) wakeAt(draft, atMs);
+    const startAtMs = atMs > nowMs ? atMs : endOfReportWait(draft, service, atMs);
+    if (startAtMs > nowMs) wakeAt(draft, startAtMs);
     else if (!isLeftToItsNodes(view, service)) {
       const jobStatus = { iteration: iteration + 1, lastExecutionAtMs: nowMs };
       updateService(draft, service, { jobStatus });
@@ -64,6 +81,32 @@ export function nextRunAtMs(
   return nextRunAfter(service.spec, sinceMs);
 }
 
+/** Returns the start of the latest run that a standby task has reported, or 0 if there is none. */
+function lastOfflineRunAtMs(view: ClusterView, service: Service, nowMs: UnixMs): UnixMs {
+  const times = view
+    .standbysByService(service.id)
+    .map((task) => task.status.startedAgain?.atMs ?? 0);
+  return Math.max(0, ...times.filter((atMs) => atMs <= nowMs + CLOCK_SKEW_MS_MAX));
+}
+
+/**
+ * Returns the time from which a run that was due at `dueMs` may start. It is in the future if the run was missed during
+ * an outage that has only just ended, and nodes with standby tasks may not have reported yet.
+ */
+function endOfReportWait(draft: PlanDraft, service: Service, dueMs: UnixMs): UnixMs {
+  const { view, nowMs, leaderForMs = Number.POSITIVE_INFINITY } = draft;
+  const standbys = view.standbysByService(service.id);
+  if (standbys.length === 0) return dueMs;
+  let backAtMs = nowMs - leaderForMs;
+  if (standbys.some(({ nodeId = "" }) => view.node(nodeId)?.status.state !== "ready")) {
+    // The time at which a node became ready is not stored. `updatedAtMs` is never earlier.
+    const open = view.nodes().filter((node) => nodeFit(service, node) === "open");
+    const firstMs = Math.min(...open.map(({ updatedAtMs }) => updatedAtMs));
+    if (firstMs <= nowMs) backAtMs = Math.max(backAtMs, firstMs);
+  }
+  return backAtMs > dueMs ? Math.ceil(backAtMs) + REPORT_WAIT_MS : dueMs;
+}
+
 /**
  * Returns the time at which the task was last active. For a dead task this is its exit time. The exit may have been
  * reported much later.
@@ -84,7 +127,8 @@ function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
   if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") return false;
   const nodes = view.nodes();
   if (nodes.some((node) => nodeFit(service, node) === "open")) return false;
-  return lastRun(service, view.tasksByService(service.id)).some((task) => {
+  const run = lastRun(service, view.tasksByService(service.id));
+  return [...run, ...view.standbysByService(service.id)].some((task) => {
     const node = task.nodeId === undefined ? undefined : view.node(task.nodeId);
     return (
       node !== undefined && nodeFit(service, node) === "closed" && node.status.state !== "ready"
@@ -97,6 +141,9 @@ function isLeftToItsNodes(view: ClusterView, service: Service): boolean {
  * if the job has never run.
  */
 function isOver(view: ClusterView, service: Service): boolean {
+  const isBusy = (task: Task) =>
+    isStandbyRunning(task) && view.node(task.nodeId ?? "")?.status.state === "ready";
+  if (view.standbysByService(service.id).some(isBusy)) return false;
   const run = lastRun(service, view.tasksByService(service.id));
   if (run.length === 0) return service.jobStatus?.iteration === 0;
   if (hasCompleted(service, view)) return true;

@@ -99,7 +99,7 @@ export function observeNodes(
   }
   // Deduplicate failures, since each is recorded by the failed task and again by its successors.
   const seen = new Set<string>();
-  const tasks = view.tasks();
+  const tasks = view.tasks().filter((task) => !task.isStandby);
   const replaced = new Set(
     tasks.map((task) => (isWaitingToStart(task) ? task.replaces : undefined)),
   );

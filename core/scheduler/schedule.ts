@@ -157,7 +157,7 @@ function countFailures(
 function assign(draft: PlanDraft, task: Task, info: NodeInfo, message: string): void {
   const genericResources = takeGenericResources(info, task);
   const resourceField = genericResources.length > 0 ? { genericResources } : {};
-  occupy(draft.view, info, { ...task, ...resourceField });
+  if (!task.isStandby) occupy(draft.view, info, { ...task, ...resourceField });
   updateTask(draft, task, {
     nodeId: info.node.id,
     ...resourceField,

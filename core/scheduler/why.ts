@@ -339,6 +339,7 @@ function holderOf({ view, info, task }: Situation, port: string): string {
     .find(
       (other) =>
         other.id !== task.id &&
+        !other.isStandby &&
         !isTaskDead(other.status.state) &&
         hostPortsOf(other).includes(port),
     );

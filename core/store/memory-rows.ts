@@ -43,6 +43,7 @@ export function createMemoryRows(): MemoryRows {
   let index: RaftIndex = 0;
   let tables = emptyTables();
   let tasksByService = new Map<string, SortedObjects<Task>>();
+  let standbysByService = new Map<string, SortedObjects<Task>>();
   let tasksByNode = new Map<string, SortedObjects<Task>>();
   let exclusive = new Map<string, ObjectKey>();
   let shared = new Map<string, Set<ObjectKey>>();
@@ -93,12 +94,15 @@ export function createMemoryRows(): MemoryRows {
       indexTask(object as Task, before as Task | undefined);
     }
   };
+  const byServiceOf = (task: Task) => (task.isStandby ? standbysByService : tasksByService);
   const indexTask = (task: Task, before: Task | undefined) => {
-    if (before && before.serviceId !== task.serviceId) drop(tasksByService, before.serviceId, task);
+    if (before && (before.serviceId !== task.serviceId || before.isStandby !== task.isStandby)) {
+      drop(byServiceOf(before), before.serviceId, task);
+    }
     if (before?.nodeId !== undefined && before.nodeId !== task.nodeId) {
       drop(tasksByNode, before.nodeId, task);
     }
-    insert(entry(tasksByService, task.serviceId), task);
+    insert(entry(byServiceOf(task), task.serviceId), task);
     if (task.nodeId !== undefined) insert(entry(tasksByNode, task.nodeId), task);
   };
 
@@ -118,6 +122,7 @@ export function createMemoryRows(): MemoryRows {
     task: (id) => table("task").byId.get(id),
     tasks: () => readList(table("task").sorted),
     tasksByService: (id) => readList(tasksByService.get(id)),
+    standbysByService: (id) => readList(standbysByService.get(id)),
     tasksByNode: (id) => readList(tasksByNode.get(id)),
     secret: (id) => table("secret").byId.get(id),
     secretByName: (name) => byName("secret", name),
@@ -145,7 +150,7 @@ export function createMemoryRows(): MemoryRows {
       if (name === "task") {
         // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
         const task = before as Task;
-        drop(tasksByService, task.serviceId, task);
+        drop(byServiceOf(task), task.serviceId, task);
         if (task.nodeId !== undefined) drop(tasksByNode, task.nodeId, task);
       }
     },
@@ -164,6 +169,7 @@ export function createMemoryRows(): MemoryRows {
     replaceAll: (rows, nextIndex) => {
       tables = emptyTables();
       tasksByService = new Map();
+      standbysByService = new Map();
       tasksByNode = new Map();
       exclusive = new Map();
       shared = new Map();

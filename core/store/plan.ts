@@ -17,5 +17,11 @@ export type Plan = { actions: StoreAction[]; wakeAtMs?: UnixMs; reasons: Reason[
  * The input of a planner (an orchestrator, the allocator or the scheduler). Planners have no timers or state of their
  * own; `random` generates the IDs of new objects.
  */
-export type PlanInput = { view: ClusterView; nowMs: UnixMs; random: Random };
+export type PlanInput = {
+  view: ClusterView;
+  nowMs: UnixMs;
+  random: Random;
+  /** For how long this manager has been the leader. */
+  leaderForMs?: number;
+};
 export type Planner = (input: PlanInput) => Plan;

@@ -47,6 +47,7 @@ export function createSqliteView(
     return (name: string) => find(encoding.nameOf(name));
   };
   const clusters = prepareList("cluster");
+  const ofService = prepareList("task", "service_id = ?");
   const reads: Omit<ClusterView, "index"> = {
     cluster: () => clusters()[0],
     node: prepareGet("node", "id = ?"),
@@ -59,7 +60,8 @@ export function createSqliteView(
     services: prepareList("service"),
     task: prepareGet("task", "id = ?"),
     tasks: prepareList("task"),
-    tasksByService: prepareList("task", "service_id = ?"),
+    tasksByService: (id) => ofService(id).filter((task) => !task.isStandby),
+    standbysByService: (id) => ofService(id).filter((task) => task.isStandby),
     tasksByNode: prepareList("task", "node_id = ?"),
     secret: prepareGet("secret", "id = ?"),
     secretByName: byName("secret"),

@@ -27,7 +27,9 @@ export type ClusterView = {
   services(): readonly Service[];
   task(id: string): Task | undefined;
   tasks(): readonly Task[];
+  /** Returns the service's tasks, except its standby tasks (../objects/standby.ts). */
   tasksByService(serviceId: string): readonly Task[];
+  standbysByService(serviceId: string): readonly Task[];
   tasksByNode(nodeId: string): readonly Task[];
   secret(id: string): Secret | undefined;
   secretByName(name: string): Secret | undefined;

@@ -403,6 +403,19 @@ const NOTE_TABLE = {
     body: z.object({
       taskIds: z.array(shortText).max(SERVING_MAX),
       awaitingIds: z.array(shortText).max(SERVING_MAX).exactOptional(),
+      /** The node's tasks of cron jobs. Absent if it can reach a manager, or is below feature level 3. */
+      jobs: z
+        .array(
+          z.object({
+            serviceId: shortText,
+            slot: z.number(),
+            rank: shortText.exactOptional(),
+            isActive: z.boolean(),
+            lastRunAtMs: z.number(),
+          }),
+        )
+        .max(SERVING_MAX)
+        .exactOptional(),
     }),
   },
   /** Leader to node: the session has ended, and the node must open a new one. */

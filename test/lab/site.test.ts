@@ -5,7 +5,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { findFaketime } from "../../scripts/lab/host.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
-import { fullTest, IS_FULL } from "../fixtures/full.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 const SITE = [2, 3, 4] as const;
@@ -109,8 +109,6 @@ describeLab("a site without managers", { hosts: 4, agents: true }, (made) => {
   });
 
   test("a dead task is removed from load balancing on every host, and restarted", async () => {
-    // Without managers, a site only runs a cron job that it has run before.
-    if (IS_FULL) await waitFor("the job's first run", async () => (await runs()).length > 0);
     const before = await running("web");
     await lab.host(1).cutOff();
     await waitFor("the hosts to be on their own", async () =>

@@ -58,6 +58,7 @@ export function scopedView(
     task: (id) => keepIf(isTaskVisible)(view.task(id)),
     tasks: () => view.tasks().filter(isTaskVisible),
     tasksByService: (id) => view.tasksByService(id).filter(isTaskVisible),
+    standbysByService: (id) => view.standbysByService(id).filter(isTaskVisible),
     tasksByNode: (id) => view.tasksByNode(id).filter(isTaskVisible),
     network: (id) => keepIf(isNetworkVisible)(view.network(id)),
     networkByName: (name) => keepIf(isNetworkVisible)(view.networkByName(name)),

@@ -58,7 +58,10 @@ export function createClusterCache(
 }
 
 function buildCache(view: ClusterView): Cache {
-  const tasks = Map.groupBy(view.tasks(), (task) => task.serviceId);
+  const tasks = Map.groupBy(
+    view.tasks().filter((task) => !task.isStandby),
+    (task) => task.serviceId,
+  );
   return {
     index: view.index,
     nodes: new Map(view.nodes().map((node) => [node.id, node])),
@@ -79,7 +82,7 @@ function applyChanges(cache: Cache, changes: readonly Change[]): void {
     const isRemoved = change.kind === "remove";
     if (change.table === "node") put(cache.nodes, change.object, isRemoved);
     else if (change.table === "service") put(cache.services, change.object, isRemoved);
-    else if (change.table === "task") {
+    else if (change.table === "task" && !change.object.isStandby) {
       const { serviceId } = change.object;
       const list = cache.tasks.get(serviceId) ?? {
         byId: new Map<string, Task>(),

@@ -82,7 +82,7 @@ function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
   else tasks = view.tasks();
   const onlyUpToDate = (filters.get("_up-to-date") ?? []).some(isTruthy);
   return tasks.filter((task) => {
-    if (nodeIds && !nodeIds.includes(task.nodeId ?? "")) return false;
+    if (task.isStandby || (nodeIds && !nodeIds.includes(task.nodeId ?? ""))) return false;
     return (
       isTaskInScope(task) &&
       matchesPrefix(filters, "id", task.id) &&

@@ -5,14 +5,13 @@
  */
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
-import { SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
+import { isScheduled } from "../../../core/objects/job-schedule.ts";
 import { replicasOf, type Service } from "../../../core/objects/service.ts";
 import { isOrdered, isStateful, ORDER_LABEL } from "../../../core/objects/stateful.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../../core/objects/task.ts";
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { nextRunAtMs } from "../../../core/orchestrator/scheduled-runs.ts";
 import { waitOf } from "../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -20,6 +19,7 @@ import { ANY_PORT } from "../../reconciler/listening.ts";
 import { goTime } from "../../specs/request/go-values.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../specs/validate/partitioned-networks.ts";
+import { cronNotes, idleSummary } from "./why-cron.ts";
 import { findTaskBySlotName } from "../remote/find-container.ts";
 import { findScopedService, findScopedTask, scopedView } from "../authz/stack-scope.ts";
 import {
@@ -220,10 +220,7 @@ function notesOf(
       `The service is scaled to 0 replicas. To start it, run docker service scale ${service.spec.Name}=1`,
     );
   }
-  const runsAtMs = nextRunAtMs(view, service, nowMs);
-  if (runsAtMs !== undefined) {
-    notes.push(`The next run is at ${goTime(runsAtMs)} (label ${SCHEDULE_LABEL})`);
-  }
+  notes.push(...cronNotes(view, service, nowMs));
   const nextSlot = nextWaitingSlot(service, activeTasks);
   if (nextSlot !== undefined) {
     notes.push(
@@ -329,7 +326,7 @@ function taskSummary(view: ClusterView, task: Task, activeTasks: readonly Task[]
   return `${summary}. It was replaced by ${taskName(successor)}, which is ${successor.status.state}`;
 }
 
-/** Summarizes a service, with the same task counts as `docker service ls`. */
+/** Summarizes a service, with the same task counts as `docker service ls` unless it is an idle cron job. */
 function serviceSummary(
   view: ClusterView,
   service: Service | undefined,
@@ -342,7 +339,12 @@ function serviceSummary(
   const pendingCount = activeTasks.filter(
     (task) => !taskStateAtLeast(task.status.state, "assigned"),
   ).length;
-  const parts = [`${RunningTasks} of ${DesiredTasks} tasks of ${name} running`];
+  const isIdle = isScheduled(service.spec) && activeTasks.length === 0;
+  const parts = [
+    isIdle
+      ? idleSummary(view, service)
+      : `${RunningTasks} of ${DesiredTasks} tasks of ${name} running`,
+  ];
   if (pendingCount > 0) parts.push(`${pendingCount} pending`);
   if (report.underWay.length > 0) parts.push(`${report.underWay.length} starting`);
   if (report.failures.length > 0) parts.push(`${report.failures.length} failed recently`);

@@ -64,10 +64,13 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       random: options.neighbours.random,
       identity,
       peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
-      told: (word) => {
+      told: ({ jobs, ...word }) => {
         mesh.notify({ type: "serving", ...word });
         elsewhere.take(word).catch(crash);
+        const { nodeId, taskIds } = word;
+        reconciler.notify({ type: "peer-jobs", nodeId, jobs: taskIds === "silent" ? [] : jobs });
       },
+      refused: (nodeId) => reconciler.notify({ type: "peer-jobs", nodeId, jobs: undefined }),
       found: (move) => mesh.notify({ type: "moved", ...move }),
       log,
     });
@@ -81,14 +84,19 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
   };
   return {
     identity,
-    serving: (output: Extract<ReconcilerOutput, { type: "serving" }>) => {
+    serving: ({
+      jobs,
+      jobPeers = [],
+      ...output
+    }: Extract<ReconcilerOutput, { type: "serving" }>) => {
       if (!areManagersThere) {
         isExchanging = true;
         lastHeard.keep();
       }
       if (!isExchanging) return;
       mesh.notify(output);
-      neighbours?.tell(output.taskIds, output.awaitingIds);
+      neighbours?.tell(output.taskIds, output.awaitingIds, jobs);
+      neighbours?.include(jobPeers);
     },
     awaited: (serviceNames: Parameters<typeof elsewhere.ask>[0]) => {
       elsewhere.ask(serviceNames).catch(crash);

@@ -9,13 +9,16 @@
  * 5. If a peer closes or refuses the connection, its endpoints are kept. It is alive and may still reach the managers.
  * 6. Peers whose addresses have changed are located by peer-discovery.ts.
  * 7. Certificates that expired after the last manager contact are accepted (last-contact.ts).
- * 8. Each node reports to at most NEIGHBOURS_MAX peers. It picks those with the closest host addresses, because they
- *    are probably at the same location.
+ * 8. Each node reports to NEIGHBOURS_MAX peers. It picks those with the closest host addresses, because they
+ *    are probably at the same location. It also reports to the peers that report to it, and to those with which it
+ *    shares a cron job (../../reconciler/standby-runs.ts).
  */
 import { backOffMs, withJitterMs } from "../../../core/back-off.ts";
 import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, hasReason } from "../../../core/errors.ts";
+import type { NodeId } from "../../../core/ids.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
+import type { JobReport } from "../../../core/objects/standby.ts";
 import type { Random } from "../../../core/random.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { NEIGHBOUR_PORT } from "../../../net/mesh/plan/names.ts";
@@ -25,7 +28,7 @@ import { type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
 import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
 import type { Logger } from "../../host/logger.ts";
-import { createNewestCertificateCheck } from "./last-contact.ts";
+import { createNewestCertificateCheck, type IsNewest } from "./last-contact.ts";
 import {
   startPeerDiscovery,
   type PeerDiscovery,
@@ -45,8 +48,14 @@ const DEAD_AFTER_MS = 8_000;
 const TUNNEL_MS = 500;
 
 export type PeerHealth = {
-  /** Reports which of this node's tasks are serving, and which are waiting for their ports to open. */
-  tell(taskIds: readonly string[], awaitingIds?: readonly string[]): void;
+  /** Reports which of this node's tasks are serving, which are waiting for their ports to open, and its cron jobs. */
+  tell(
+    taskIds: readonly string[],
+    awaitingIds?: readonly string[],
+    jobs?: readonly JobReport[],
+  ): void;
+  /** Exchanges reports with these nodes too, even if they are not among the nearest. Call it after `tell`. */
+  include(nodeIds: readonly NodeId[]): void;
   /** Stops exchanging task health with other nodes. The next call of `tell` starts it again. */
   end(): void;
 };
@@ -56,7 +65,9 @@ export type PeerHealthDeps = {
   identity(): ReturnType<PeerDiscoveryDeps["own"]>;
   /** Returns all nodes, including this one, as the managers last listed them. */
   peers(): Promise<Peer[]>;
-  told(word: ReadinessReport): void;
+  told(word: ReadinessReport & { jobs?: JobReport[] }): void;
+  /** Called when a peer's host is up, but the peer does not listen for reports. */
+  refused?(nodeId: NodeId): void;
   /** Called with another node's verified new address. */
   found(move: AddressChange): void;
   log: Pick<Logger, "info" | "warn" | "debug">;
@@ -77,10 +88,11 @@ export type PeerHealthDeps = {
 export function createPeerHealth(ports: PeerHealthDeps): PeerHealth {
   let round: Round | undefined;
   return {
-    tell: (taskIds, awaitingIds) => {
+    tell: (...report) => {
       round ??= startRound(ports);
-      round.tell(taskIds, awaitingIds);
+      round.tell(...report);
     },
+    include: (nodeIds) => round?.include(nodeIds),
     end: () => {
       round?.end();
       round = undefined;
@@ -94,7 +106,7 @@ type Round = PeerHealth;
 function startRound(ports: PeerHealthDeps): Round {
   const { log } = ports;
   let isOver = false;
-  let serving: { taskIds: string[]; awaitingIds?: string[] } = { taskIds: [] };
+  let serving: { taskIds: string[]; awaitingIds?: string[]; jobs?: JobReport[] } = { taskIds: [] };
   let server: RpcServer | undefined;
   let discovery: PeerDiscovery | undefined;
   /** For each peer that is waiting to be redialed after a failure, a function that redials it immediately. */
@@ -104,6 +116,17 @@ function startRound(ports: PeerHealthDeps): Round {
   const open = new Set<RpcConnection>();
   const isNewest = createNewestCertificateCheck();
 
+  /** All other nodes, and those of them that this node reports to or is about to. */
+  let others: ReadonlyMap<NodeId, Peer> | undefined;
+  const included = new Set<NodeId>();
+
+  const include = (nodeIds: readonly NodeId[]) => {
+    for (const nodeId of nodeIds) {
+      const peer = included.has(nodeId) ? undefined : others?.get(nodeId);
+      included.add(nodeId);
+      if (peer) void dial(peer).catch(crash);
+    }
+  };
   const say = (connection: RpcConnection) => {
     connection.note("serving", serving);
   };
@@ -136,7 +159,10 @@ function startRound(ports: PeerHealthDeps): Round {
         { node: nodeId, err: error.message },
         "Failed to connect to another node to exchange task health, which nodes do directly while no manager is reachable",
       );
-      if (failures > 0 && !isConnectionRefused(error) && !inbound.has(nodeId)) {
+      if (isOver) return;
+      if (isConnectionRefused(error)) {
+        if (!inbound.has(nodeId)) ports.refused?.(nodeId);
+      } else if (failures > 0 && !inbound.has(nodeId)) {
         ports.told({ nodeId, taskIds: "silent" });
       }
     }
@@ -160,7 +186,10 @@ function startRound(ports: PeerHealthDeps): Round {
       { neighbours: near.length },
       "No manager is reachable: exchanging task health with peers (other nodes) directly, to keep load balancing up to date",
     );
-    for (const peer of near) void dial(peer).catch(crash);
+    others = new Map(peers.filter((peer) => peer !== self).map((peer) => [peer.nodeId, peer]));
+    const wanted = [...near.map(({ nodeId }) => nodeId), ...included];
+    included.clear();
+    include(wanted);
     discovery = startPeerDiscovery({
       own: ports.identity,
       addressOf: (nodeId) => known.get(nodeId),
@@ -187,21 +216,14 @@ function startRound(ports: PeerHealthDeps): Round {
             }
           },
         },
-        admit: ({ nodeId, certificate }) => {
-          if (nodeId === undefined || !known.has(nodeId)) {
-            throw new ClusterError(
-              "unauthenticated",
-              "Connection rejected: the calling node is not in this node's list of cluster members",
-            );
-          }
-          if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
-            throw new ClusterError(
-              "unauthenticated",
-              "Connection rejected: the calling node used an older certificate than on an earlier connection. Its host may have been restored from an old copy of its disk",
-            );
-          }
+        admit: admitMembers(known, isNewest),
+        onConnection: (connection) => {
+          inbound.add(connection);
+          // The peer may have just booted, and needs this node's report before it may run a cron job.
+          const { nodeId = "" } = connection.peer;
+          waiting.get(nodeId)?.();
+          include([nodeId]);
         },
-        onConnection: inbound.add,
       });
       if (isOver) await started.close();
       else server = started;
@@ -216,10 +238,12 @@ function startRound(ports: PeerHealthDeps): Round {
   void begin().catch(crash);
 
   return {
-    tell: (taskIds, awaitingIds) => {
+    include,
+    tell: (taskIds, awaitingIds, jobs) => {
       serving = {
         taskIds: [...taskIds],
         ...(awaitingIds ? { awaitingIds: [...awaitingIds] } : {}),
+        ...(jobs ? { jobs: [...jobs] } : {}),
       };
       for (const connection of open) say(connection);
     },
@@ -230,6 +254,27 @@ function startRound(ports: PeerHealthDeps): Round {
       for (const connection of open) connection.close();
       void server?.close().catch(crash);
     },
+  };
+}
+
+/** Returns the check for inbound connections, which accepts the current certificates of known nodes. */
+function admitMembers(
+  known: ReadonlyMap<NodeId, string>,
+  isNewest: IsNewest,
+): NonNullable<Parameters<typeof startRpcServer>[0]["admit"]> {
+  return ({ nodeId, certificate }) => {
+    if (nodeId === undefined || !known.has(nodeId)) {
+      throw new ClusterError(
+        "unauthenticated",
+        "Connection rejected: the calling node is not in this node's list of cluster members",
+      );
+    }
+    if (!isNewest(nodeId, certificate?.atMs ?? 0)) {
+      throw new ClusterError(
+        "unauthenticated",
+        "Connection rejected: the calling node used an older certificate than on an earlier connection. Its host may have been restored from an old copy of its disk",
+      );
+    }
   };
 }
 

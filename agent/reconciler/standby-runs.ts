@@ -1,0 +1,95 @@
+/**
+ * Decides which disconnected node performs a cron job's next run (core/objects/standby.ts).
+ *
+ * Each node reports its tasks of cron jobs to its peers (../node/offline/peer-health.ts). A standby task may start
+ * when:
+ * 1. Every other node that the managers named for its slot has sent a report or is unreachable. A node that is up but
+ *    sends no report can reach the managers, which then run the job, or has an older version and runs the job itself.
+ * 2. No reported task of the slot is active, and none has a lower rank.
+ *
+ * Every node stores the latest run that it hears of, so a run is not repeated after the node that performed it fails.
+ */
+import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
+import type { NodeId, UnixMs } from "../../core/ids.ts";
+import { SCHEDULE_LABEL } from "../../core/objects/job-schedule.ts";
+import type { JobReport } from "../../core/objects/standby.ts";
+import { isTaskDead } from "../../core/objects/task.ts";
+import { shouldRun } from "../../core/placement/slot.ts";
+import { lastRunAtMs, latestRunAtMs, nextAttemptAtMs } from "./local-restart.ts";
+import type { TaskRecords } from "./task-records.ts";
+import { currentRecord, type TaskRecord } from "./task-step.ts";
+
+/** The latest report of each peer. A peer that is known to be unreachable has an empty list. */
+export type PeerJobs = ReadonlyMap<NodeId, readonly JobReport[]>;
+
+type LocalJobs = {
+  tasks: ReadonlyMap<string, AssignedTask>;
+  records: ReadonlyMap<string, TaskRecord>;
+  nowMs: UnixMs;
+  /** How far `nowMs` is ahead of the cluster's time. */
+  aheadMs?: number | undefined;
+};
+
+/** Returns a report for each local task of a cron job. */
+export function jobReports({ tasks, records, nowMs, aheadMs = 0 }: LocalJobs): JobReport[] {
+  return [...tasks.values()].flatMap((task) => {
+    const isCron = task.jobIteration !== undefined && SCHEDULE_LABEL in task.serviceLabels;
+    if (!isCron || !shouldRun(task)) return [];
+    const record = currentRecord(task, records.get(task.id));
+    const { serviceId, slot, standby, desiredState } = task;
+    const isDead = isTaskDead(record.status.state);
+    const isStarted = standby ? record.again !== undefined : desiredState === "complete";
+    const isActive = isStarted && (!isDead || nextAttemptAtMs(task, record, nowMs) !== undefined);
+    const isPrepared = record.status.state === "ready" || record.again !== undefined;
+    // An ordinary task repeats its run only if the managers have told it of no standby task. It does so without
+    // consulting its peers, so it must outrank them.
+    const mayRun = standby ? isPrepared : isStarted && !task.hasStandby;
+    const rank = mayRun ? { rank: standby ? task.id : "" } : {};
+    const lastMs = standby
+      ? lastRunAtMs(task, record, nowMs - aheadMs)
+      : (record.overAtMs ?? record.again?.runAtMs);
+    return [{ serviceId, slot, ...rank, isActive, lastRunAtMs: lastMs ?? 0 }];
+  });
+}
+
+/** Returns the other nodes whose reports the local standby tasks wait for. */
+export function standbyPeers(tasks: LocalJobs["tasks"]): NodeId[] {
+  return [...new Set([...tasks.values()].flatMap(({ standby }) => standby?.nodeIds ?? []))];
+}
+
+/** Reports whether this standby task is the one to perform the next run of its slot. */
+export function isTurnOf(task: AssignedTask, local: LocalJobs, peers: PeerJobs): boolean {
+  if (!task.standby?.nodeIds.every((nodeId) => peers.has(nodeId))) return false;
+  return reportsOfSlot(task, jobReports(local), peers).every(
+    ({ isActive, rank = task.id }) => !isActive && rank >= task.id,
+  );
+}
+
+/** Stores the time of the latest run of other tasks in the record of each standby task. */
+export function storeOtherRuns(
+  local: Omit<LocalJobs, "records"> & { records: TaskRecords },
+  peers: PeerJobs,
+): void {
+  const { tasks, records, nowMs, aheadMs = 0 } = local;
+  const clusterMs = nowMs - aheadMs;
+  for (const task of tasks.values()) {
+    const record = task.standby && records.all.get(task.id);
+    if (!record) continue;
+    const reports = reportsOfSlot(task, jobReports({ ...local, records: records.all }), peers);
+    const otherRunAtMs = latestRunAtMs(
+      reports.map((report) => report.lastRunAtMs),
+      clusterMs,
+    );
+    if (otherRunAtMs > (lastRunAtMs(task, record, clusterMs) ?? 0)) {
+      records.put(task.id, { ...record, otherRunAtMs });
+    }
+  }
+}
+
+function reportsOfSlot(task: AssignedTask, own: JobReport[], peers: PeerJobs): JobReport[] {
+  // Each node is a slot of its own in a global job.
+  const reports = task.slot === 0 ? own : [own, ...peers.values()].flat();
+  return reports.filter(
+    ({ serviceId, slot }) => serviceId === task.serviceId && slot === task.slot,
+  );
+}
