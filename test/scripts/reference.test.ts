@@ -2,6 +2,7 @@ import { Glob } from "bun";
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { AGENT_UNIT } from "../../agent/host/units.ts";
 import { PAGES } from "../../agent/client/cli/help.ts";
 import { TOPICS } from "../../agent/client/cli/topics.ts";
 import { DEFAULT_RPC_PORT } from "../../agent/host/address.ts";
@@ -47,7 +48,7 @@ describe("the reference", () => {
   test("lists exactly the shoal.* labels that the product defines", () => {
     const options = Object.values(CONTAINER_OPTIONS).map(({ label }) => `shoal.${label}`);
     const defined = findAll(SOURCE, /(?<=")shoal\.[a-z][a-z.-]*(?=")/g).filter(
-      (label) => !options.includes(label),
+      (label) => !options.includes(label) && label !== AGENT_UNIT,
     );
     expect(Object.keys(LABELS).toSorted(), "Update scripts/reference/labels.ts").toEqual(defined);
   });
