@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { pino } from "pino";
 import { createRaftMember, type RaftMemberDeps } from "../../../agent/manager/raft-member.ts";
 import { ClusterError } from "../../../core/errors.ts";
 
@@ -6,7 +7,7 @@ type Parts = Parameters<ReturnType<typeof createRaftMember>["keep"]>[0];
 
 /** Builds only the dependencies that a manager needs up to fetching its keys. */
 const portsOf = (learn: () => Promise<void>) =>
-  ({ keys: { learn }, log: { warn: () => undefined } }) as unknown as RaftMemberDeps;
+  ({ keys: { learn }, log: pino({ level: "silent" }) }) as unknown as RaftMemberDeps;
 
 test("a node that leaves while fetching keys ignores the resulting errors", async () => {
   let isCurrent = true;
