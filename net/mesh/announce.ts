@@ -1,8 +1,8 @@
 /**
- * Announces on a local bridge that a task's IP address has moved to another node, with a gratuitous ARP or an
- * unsolicited IPv6 neighbour advertisement. Otherwise local containers keep sending to the old container's MAC address
- * for up to 44 s (measured). An address that moves to this node needs no announcement, because the bridge routes its
- * packets.
+ * Tells local containers that a task's IP address has moved to another node. It sends a gratuitous ARP or an
+ * unsolicited IPv6 neighbour advertisement on the local bridge. Without this, they keep sending to the old container's
+ * MAC address for up to 44 s (measured). An address that moves to this node needs no announcement, because the bridge
+ * routes its packets.
  *
  * Frames are sent on a packet socket, because starting a process per address would be too slow. Announcements are best
  * effort: if one is lost, containers recover when their neighbour cache entry expires.
@@ -51,19 +51,19 @@ type Bridge<T> = { first: T; last: T; deviceIndex: number; mac: string };
 
 /**
  * Returns the ARP and NDP announcements for remote tasks that have just received an address in the subnet of a local
- * bridge. `come` lists the newly added task addresses.
+ * bridge. `addedAddresses` lists the new task addresses, each as `<address>@<node ID>`.
  */
 export function announcementsOf(
   plan: Pick<MeshPlan, "filter" | "filter6">,
-  come: MeshPlan["legs"],
+  addedAddresses: MeshPlan["legs"],
   nodeId: string | undefined,
   interfaces: readonly Interface[],
 ): Announcement[] {
-  if (come.length === 0) return [];
+  if (addedAddresses.length === 0) return [];
   const bridges = bridgesOf(plan.filter, parseIpv4Block, interfaces);
   const bridges6 = bridgesOf(plan.filter6, parseCidr6, interfaces);
-  return come.flatMap((leg) => {
-    const [address = "", node] = leg.split("@");
+  return addedAddresses.flatMap((entry) => {
+    const [address = "", node] = entry.split("@");
     if (node === nodeId) return [];
     const bridge = address.includes(":")
       ? bridgeOf(bridges6, parseAddress6(address))
@@ -133,7 +133,7 @@ function advertisementFrame(address: Buffer, sender: Buffer): Buffer {
 /** The checksum of an even number of bytes. Source: RFC 1071. */
 function internetChecksum(bytes: Buffer): number {
   let sum = 0;
-  for (let place = 0; place < bytes.length; place += 2) sum += bytes.readUInt16BE(place);
+  for (let offset = 0; offset < bytes.length; offset += 2) sum += bytes.readUInt16BE(offset);
   while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16);
   return ~sum & 0xffff;
 }
@@ -190,11 +190,11 @@ export function startAnnouncer(namespacePath?: string): Announcer {
   return {
     announce: (items) => {
       if (items.length === 0) return;
-      const some = items.slice(0, ANNOUNCEMENTS_MAX);
-      send(some);
+      const batch = items.slice(0, ANNOUNCEMENTS_MAX);
+      send(batch);
       const timer = setTimeout(() => {
         timers.delete(timer);
-        send(some);
+        send(batch);
       }, REPEAT_DELAY_MS);
       timers.add(timer);
     },

@@ -8,8 +8,8 @@ import type { NameChange, NameItem } from "../endpoints/name-table.ts";
 
 export type DnsPublisher = {
   /**
-   * Sends a name change to the DNS thread. A service's names are withheld until the caller confirms, by calling
-   * `balanced`, that its load-balancing rules are installed.
+   * Sends a name change to the DNS thread. A service's names are withheld until its load-balancing rules are installed,
+   * which the caller confirms by calling `balanced`.
    */
   change(change: NameChange): void;
   /**

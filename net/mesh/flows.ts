@@ -2,10 +2,10 @@
  * Lists and deletes conntrack entries (flows) over netlink. Flows to a removed task must be deleted, so that clients
  * get an error on their next packet and UDP traffic does not reach the address's next owner.
  *
- * The `conntrack` tool and Docker list flows and then delete each by its original tuple. If the client reuses its
- * source port in between, which a busy client does within seconds, they delete a live connection to another task. This
- * code deletes by the reply tuple instead, which contains the task's address. The conntrack ID would not help: it is
- * derived from the original tuple and a memory address, and both get reused.
+ * The `conntrack` tool and Docker list flows and then delete each by its original tuple. A busy client reuses a source
+ * port within seconds, so that can delete a new, live connection to another task. This code deletes by the reply tuple
+ * instead, which contains the task's address. The conntrack ID would not help: it is derived from the original tuple
+ * and a memory address, and both get reused.
  *
  * Constants are from linux/netfilter/nfnetlink_conntrack.h. Attribute values are big-endian, except in the dump filter
  * attribute.
@@ -44,7 +44,7 @@ const PROTOCOL_TARGET_PORT = 3;
 const PROTOCOL_TCP = 1;
 const TCP_STATE = 1;
 /** The conntrack states of a closed TCP connection: TIME_WAIT and CLOSE. */
-const TCP_STATES_OVER: readonly number[] = [7, 8];
+const TCP_CLOSED_STATES: readonly number[] = [7, 8];
 const FILTER_REPLY = 2;
 const FILTER_SOURCE = 1;
 const SOURCE_ATTRIBUTE: Record<Family, number> = { ipv4: 1, ipv6: 3 };
@@ -52,12 +52,15 @@ const TARGET_ATTRIBUTE: Record<Family, number> = { ipv4: 2, ipv6: 4 };
 const ENOENT = 2;
 
 const FLOWS_MAX = 65_536;
-/** Up to this many addresses are queried individually. For more, the whole table is dumped. */
+/**
+ * The maximum number of addresses for which conntrack is queried one address at a time. With more addresses, the whole
+ * table is dumped instead.
+ */
 const FILTERED_DUMPS_MAX = 8;
 /** The number of deletions per netlink datagram. The code yields to the event loop after each datagram. */
-const DELETIONS_AT_ONCE = 64;
+const DELETIONS_PER_BATCH = 64;
 /** While reading a conntrack dump, yield to the event loop after this many datagrams. Each has up to 32 KiB. */
-const DATAGRAMS_AT_ONCE = 8;
+const DATAGRAMS_PER_YIELD = 8;
 
 /**
  * Access to a network namespace's conntrack table. On failure, the methods throw a `ClusterError` with code
@@ -70,7 +73,7 @@ export type Flows = {
    */
   find(addresses: ReadonlySet<string>): Promise<Flow[]>;
   /** Returns the flows with the given original destinations. Scans all flows of the address family. */
-  findByDestination(wanted: FlowQuery): Promise<Flow[]>;
+  findByDestination(query: FlowQuery): Promise<Flow[]>;
   /** Deletes the flows that still exist and returns how many it deleted. */
   delete(found: readonly Flow[]): Promise<number>;
   /** Returns the reply source addresses of all IPv4 flows with DNAT. Scans the whole table. */
@@ -134,7 +137,7 @@ export function parseFlow(family: Family, attributes: Buffer): Flow | undefined 
     askedPort: within(protocol, PROTOCOL_TARGET_PORT)?.readUInt16BE(0) ?? 0,
     protocol: within(protocol, PROTOCOL_NUMBER)?.[0] ?? 0,
     isTranslated: !source.equals(asked),
-    isOver: TCP_STATES_OVER.includes(state),
+    isOver: TCP_CLOSED_STATES.includes(state),
     name: Buffer.concat([
       nestedAttribute(FLOW.reply, [reply]),
       ...(zone ? [attribute(FLOW.zone, zone)] : []),
@@ -155,8 +158,8 @@ export function kernelFlows(namespacePath?: string): Flows {
   };
   // Requests share one socket, so they run one at a time.
   let tail: Promise<unknown> = Promise.resolve();
-  const inTurn = <T>(work: (socket: NetlinkSocket) => Promise<T>): Promise<T> => {
-    const turn = tail.then(async () => {
+  const serialized = <T>(work: (socket: NetlinkSocket) => Promise<T>): Promise<T> => {
+    const result = tail.then(async () => {
       socket ??= openNetlink(NETLINK_NETFILTER, namespacePath);
       try {
         return await work(socket);
@@ -166,97 +169,98 @@ export function kernelFlows(namespacePath?: string): Flows {
         throw error;
       }
     });
-    tail = turn.catch(() => undefined);
-    return turn;
+    tail = result.catch(() => undefined);
+    return result;
   };
   const header = (family: Family) => Buffer.from([ADDRESS_FAMILY[family], 0, 0, 0]);
 
   const list = async (
-    from: NetlinkSocket,
+    netlink: NetlinkSocket,
     family: Family,
-    question: Buffer,
-    see: (flow: Flow) => void,
+    filter: Buffer,
+    onFlow: (flow: Flow) => void,
   ) => {
     sequence += 1;
-    const body = Buffer.concat([header(family), question]);
+    const body = Buffer.concat([header(family), filter]);
     const flags = NLM_F_REQUEST | NLM_F_DUMP;
-    from.send(netlinkMessage({ type: GET, flags, sequence, body }));
+    netlink.send(netlinkMessage({ type: GET, flags, sequence, body }));
     for (let datagrams = 1; ; datagrams++) {
-      for (const answer of from.receive()) {
-        if (answer.sequence !== sequence) continue;
-        if (answer.type === NLMSG_DONE) return;
-        if (answer.type === NLMSG_ERROR)
-          throw netlinkError("list conntrack entries", errorNumber(answer));
-        const flow = parseFlow(family, answer.payload.subarray(4));
-        if (flow) see(flow);
+      for (const response of netlink.receive()) {
+        if (response.sequence !== sequence) continue;
+        if (response.type === NLMSG_DONE) return;
+        if (response.type === NLMSG_ERROR)
+          throw netlinkError("list conntrack entries", errorNumber(response));
+        const flow = parseFlow(family, response.payload.subarray(4));
+        if (flow) onFlow(flow);
       }
       // The kernel pauses the dump until it is read, so it is safe to yield to other work here.
-      if (datagrams % DATAGRAMS_AT_ONCE === 0) await new Promise((go) => setImmediate(go));
+      if (datagrams % DATAGRAMS_PER_YIELD === 0)
+        await new Promise((resolve) => setImmediate(resolve));
     }
   };
-  const deleteAll = async (from: NetlinkSocket, found: readonly Flow[]) => {
+  const deleteAll = async (netlink: NetlinkSocket, found: readonly Flow[]) => {
     let count = 0;
-    for (let start = 0; start < found.length; start += DELETIONS_AT_ONCE) {
-      const some = found.slice(start, start + DELETIONS_AT_ONCE);
+    for (let start = 0; start < found.length; start += DELETIONS_PER_BATCH) {
+      const batch = found.slice(start, start + DELETIONS_PER_BATCH);
       const first = sequence + 1;
-      sequence += some.length;
+      sequence += batch.length;
       const flags = NLM_F_REQUEST | NLM_F_ACK;
-      const messages = some.map(({ family, name }, place) => {
+      const messages = batch.map(({ family, name }, index) => {
         const body = Buffer.concat([header(family), name]);
-        return netlinkMessage({ type: DELETE, flags, sequence: first + place, body });
+        return netlinkMessage({ type: DELETE, flags, sequence: first + index, body });
       });
-      from.send(Buffer.concat(messages));
-      for (let left = some.length; left > 0; ) {
-        for (const answer of from.receive()) {
-          if (answer.type !== NLMSG_ERROR || answer.sequence < first) continue;
-          left -= 1;
-          const error = errorNumber(answer);
+      netlink.send(Buffer.concat(messages));
+      for (let remaining = batch.length; remaining > 0; ) {
+        for (const response of netlink.receive()) {
+          if (response.type !== NLMSG_ERROR || response.sequence < first) continue;
+          remaining -= 1;
+          const error = errorNumber(response);
           if (error === 0) count += 1;
           // ENOENT means that the flow has expired or was replaced.
           else if (error !== ENOENT) throw netlinkError("delete a conntrack entry", error);
         }
       }
-      await new Promise((go) => setImmediate(go));
+      await new Promise((resolve) => setImmediate(resolve));
     }
     return count;
   };
 
   return {
     find: (addresses) =>
-      inTurn(async (from) => {
+      serialized(async (netlink) => {
         const found: Flow[] = [];
         for (const family of ["ipv4", "ipv6"] as const) {
-          const wanted = new Set(
+          const sources = new Set(
             [...addresses]
               .filter((address) => isIpv6(address) === (family === "ipv6"))
               .map((address) => addressDigits(family, address)),
           );
-          for (const question of dumpFilters(family, wanted)) {
-            await list(from, family, question, (flow) => {
-              if (wanted.has(flow.replySource) && found.length < FLOWS_MAX) found.push(flow);
+          for (const filter of dumpFilters(family, sources)) {
+            await list(netlink, family, filter, (flow) => {
+              if (sources.has(flow.replySource) && found.length < FLOWS_MAX) found.push(flow);
             });
           }
         }
         return found;
       }),
     findByDestination: ({ family, addresses, ports, services, isTranslated }) =>
-      inTurn(async (from) => {
+      serialized(async (netlink) => {
         const found: Flow[] = [];
-        await list(from, family, Buffer.alloc(0), (flow) => {
+        await list(netlink, family, Buffer.alloc(0), (flow) => {
           if (flow.isTranslated !== isTranslated || found.length >= FLOWS_MAX) return;
           const { protocol, askedPort, asked } = flow;
-          const isIt =
+          const isMatch =
             (addresses.has(asked) && ports.has(`${protocol} ${askedPort}`)) ||
             (protocol === PROTOCOL_NUMBERS.udp && services?.has(asked) === true);
-          if (isIt) found.push(flow);
+          if (isMatch) found.push(flow);
         });
         return found;
       }),
-    delete: (found) => inTurn((from) => deleteAll(from, found)),
+    delete: (found) => serialized((netlink) => deleteAll(netlink, found)),
     translatedSources: () =>
-      inTurn(async (from) => {
+      serialized(async (netlink) => {
         const digits = new Set<string>();
-        await list(from, "ipv4", Buffer.alloc(0), (flow) => {
+        await list(netlink, "ipv4", Buffer.alloc(0), (flow) => {
           if (flow.isTranslated) digits.add(flow.replySource);
         });
         return new Set([...digits].map((source) => formatDigits("ipv4", source)));
@@ -273,10 +277,10 @@ export function kernelFlows(namespacePath?: string): Flows {
  * at a tenth of the cost of a full dump. IPv6 is always dumped in full because of a kernel bug: up to at least 6.18,
  * the IPv6 filter omits the matching flows instead of selecting them.
  */
-function dumpFilters(family: Family, wanted: ReadonlySet<string>): Buffer[] {
-  if (wanted.size === 0) return [];
-  if (family !== "ipv4" || wanted.size > FILTERED_DUMPS_MAX) return [Buffer.alloc(0)];
-  return [...wanted].map((digits) => {
+function dumpFilters(family: Family, sources: ReadonlySet<string>): Buffer[] {
+  if (sources.size === 0) return [];
+  if (family !== "ipv4" || sources.size > FILTERED_DUMPS_MAX) return [Buffer.alloc(0)];
+  return [...sources].map((digits) => {
     const source = attribute(SOURCE_ATTRIBUTE[family], Buffer.from(digits, "hex"));
     return Buffer.concat([
       nestedAttribute(FLOW.reply, [nestedAttribute(TUPLE_IP, [source])]),
@@ -290,8 +294,8 @@ export function flowSource({ family, replySource }: Flow): string {
   return formatDigits(family, replySource);
 }
 
-function netlinkError(what: string, error: number): ClusterError {
-  return new ClusterError("unavailable", `Failed to ${what} over netlink: errno ${error}`);
+function netlinkError(operation: string, error: number): ClusterError {
+  return new ClusterError("unavailable", `Failed to ${operation} over netlink: errno ${error}`);
 }
 
 /** Returns the IPv4 addresses in `sources` that are in an overlay subnet but no longer in use. */

@@ -48,9 +48,9 @@ type KernelReconcilerDeps = {
 };
 
 /** Creates the reconciler. The kernel's state is initially unknown. */
-export function createKernelReconciler(parts: KernelReconcilerDeps): KernelReconciler {
-  const { routing, backend, encryption } = parts;
-  const firewall = createFirewallReconciler(parts);
+export function createKernelReconciler(deps: KernelReconcilerDeps): KernelReconciler {
+  const { routing, backend, encryption } = deps;
+  const firewall = createFirewallReconciler(deps);
   let applied: MeshPlan | undefined;
   let settledDevices = "";
   /** The policy routing rules of other software, as of the last time that the kernel was read. */
@@ -58,14 +58,14 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
 
   /** Reads the kernel's routing state, and adapts the plan to the rules of other software. */
   const observe = async (plan: MeshPlan) => {
-    const found = await routing.observe(plan.ipv6 !== undefined);
-    foreign = found.foreign ?? {};
-    return { plan: withVpnBypass(plan, foreign), found };
+    const actual = await routing.observe(plan.ipv6 !== undefined);
+    foreign = actual.foreign ?? {};
+    return { plan: withVpnBypass(plan, foreign), found: actual };
   };
 
-  const applyRouting: typeof routing.apply = async (...round) => {
+  const applyRouting: typeof routing.apply = async (...args) => {
     try {
-      return await routing.apply(...round);
+      return await routing.apply(...args);
     } catch (error) {
       // Prefer the encryption error: if the device could not be created, the route errors are only a symptom.
       throw encryption.failure() ?? error;
@@ -76,16 +76,16 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
     applied: () => applied,
     apply: async (plan, before) => {
       const encrypted = await encryption.begin(plan.encryption, before, false);
-      const { plan: wanted, found } =
+      const { plan: desired, found: actual } =
         // The IPv6 rules of other software are unknown until the first IPv6 network.
         applied && !encrypted.isLinkNew && (applied.ipv6 || !plan.ipv6)
           ? changedRouting(withVpnBypass(applied, foreign), withVpnBypass(plan, foreign))
           : await observe(plan);
       applied = undefined;
-      await applyRouting(wanted, found, () => backend.current().apply(plan.filter, plan.filter6));
+      await applyRouting(desired, actual, () => backend.current().apply(plan.filter, plan.filter6));
       await firewall.follow(plan, before);
       await backend.wipeOthers();
-      const isLinkNew = found.link === undefined || encrypted.isLinkNew;
+      const isLinkNew = actual.link === undefined || encrypted.isLinkNew;
       const interfaces = isLinkNew ? await routing.interfaces() : before;
       const devices = deviceKey(plan, interfaces);
       if (devices !== settledDevices) {
@@ -100,9 +100,9 @@ export function createKernelReconciler(parts: KernelReconcilerDeps): KernelRecon
     repair: async (plan, before) => {
       const counts: DriftCounts = {};
       const encrypted = await encryption.begin(plan.encryption, before, true);
-      const { plan: wanted, found } = await observe(plan);
+      const { plan: desired, found: actual } = await observe(plan);
       applied = undefined;
-      const repaired = await applyRouting(wanted, found, async () => {
+      const repaired = await applyRouting(desired, actual, async () => {
         Object.assign(counts, await backend.current().repair());
       });
       Object.assign(counts, repaired);
@@ -133,17 +133,17 @@ function createFirewallReconciler({
   routing,
   backend,
   isEngineBusy,
-  isOffline: isAlone,
+  isOffline,
 }: KernelReconcilerDeps) {
   /**
-   * The conditions under which the firewall rules were last written. `isAlone` is true if no manager was reachable.
+   * The conditions under which the firewall rules were last written. `isOffline` is true if no manager was reachable.
    * `isHeard` is true if this node listened for NAT tunnel connections.
    */
-  let made:
+  let written:
     | {
         hasIpv6: boolean;
         hasEncryption: boolean;
-        isAlone: boolean;
+        isOffline: boolean;
         isHeard: boolean;
         hasNatTunnel: boolean;
       }
@@ -158,7 +158,7 @@ function createFirewallReconciler({
       ipv6 !== undefined,
       [
         ...encryptionInputRules(filter.encryptedPort),
-        ...(isAlone() ? [PEER_DISCOVERY_RULE] : []),
+        ...(isOffline() ? [PEER_DISCOVERY_RULE] : []),
         ...(passage?.isHeard ? [natTunnelRule(filter.dataPathPort)] : []),
       ],
       [
@@ -169,22 +169,22 @@ function createFirewallReconciler({
   return {
     /** Updates the firewall's accept rules if the desired state needs different rules than before. */
     follow: async (plan: MeshPlan, interfaces: readonly Interface[]) => {
-      const wanted = {
+      const desired = {
         hasIpv6: plan.ipv6 !== undefined,
         hasEncryption: plan.encryption !== undefined,
-        isAlone: isAlone(),
+        isOffline: isOffline(),
         isHeard: plan.passage?.isHeard === true,
         hasNatTunnel: plan.passage !== undefined,
       };
-      const isEncryptionNew = wanted.hasEncryption && !made?.hasEncryption;
-      const isAsMade =
-        made?.hasIpv6 === wanted.hasIpv6 &&
-        made.isAlone === wanted.isAlone &&
-        made.isHeard === wanted.isHeard &&
-        made.hasNatTunnel === wanted.hasNatTunnel;
-      if (!isAsMade || isEncryptionNew) await writeRules(plan);
-      if (!made) knownBridges = new Set(bridgesOf(interfaces));
-      made = wanted;
+      const isEncryptionNew = desired.hasEncryption && !written?.hasEncryption;
+      const isUnchanged =
+        written?.hasIpv6 === desired.hasIpv6 &&
+        written.isOffline === desired.isOffline &&
+        written.isHeard === desired.isHeard &&
+        written.hasNatTunnel === desired.hasNatTunnel;
+      if (!isUnchanged || isEncryptionNew) await writeRules(plan);
+      if (!written) knownBridges = new Set(bridgesOf(interfaces));
+      written = desired;
     },
     /**
      * Repairs the firewall's accept rules and returns the number of repairs. Repairs made shortly after a bridge was
@@ -201,7 +201,7 @@ function createFirewallReconciler({
       return nowMs - bridgeSeenMs < ENGINE_RULES_MS ? 0 : count;
     },
     forget: () => {
-      made = undefined;
+      written = undefined;
     },
   };
 }
@@ -211,13 +211,13 @@ function createFirewallReconciler({
  * the device's settings again.
  */
 function deviceKey(plan: MeshPlan, interfaces: readonly Interface[]): string {
-  const wanted = new Set(plan.sysctls.map((sysctl) => sysctl.device));
-  const there = interfaces
-    .filter((device) => wanted.has(device.name))
+  const desired = new Set(plan.sysctls.map((sysctl) => sysctl.device));
+  const present = interfaces
+    .filter((device) => desired.has(device.name))
     .map((device) => `${device.name}=${device.index}`);
-  // Include "ipv6" so that the result also changes when the cluster gets its first IPv6 network. The IPv6 sysctls must
-  // be applied at that point.
-  return [...there, ...(plan.ipv6 ? ["ipv6"] : [])].sort().join(" ");
+  // Include "ipv6" so that the string also changes when the cluster gets its first IPv6 network, because the IPv6
+  // sysctls must be applied then.
+  return [...present, ...(plan.ipv6 ? ["ipv6"] : [])].sort().join(" ");
 }
 
 /** Returns the interface indexes of all bridges on the host. */

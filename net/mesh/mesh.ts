@@ -41,8 +41,9 @@ export type MeshOptions = {
   dir: string;
   notify(output: MeshOutput): void;
   /**
-   * The packet filtering and load-balancing backend. @default auto: nftables if the kernel supports it, otherwise
-   * iptables
+   * The backend for packet filtering and load balancing. `auto` selects nftables if the kernel supports it, and
+   * otherwise iptables.
+   * @default auto
    */
   backend?: "auto" | BackendName;
   /**
@@ -67,7 +68,8 @@ export type MeshStatus = {
   repairs: Record<string, number>;
   lastError?: string;
   /**
-   * True if `lastError` only lists invalid or conflicting entries that were skipped, and everything else was applied.
+   * True if `lastError` is only a warning about invalid or conflicting entries that were skipped. Everything else was
+   * applied.
    */
   hasConflicts?: true;
   /** Limitations caused by missing kernel features. */
@@ -147,7 +149,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     isEngineBusy: () => watch.isRecheckDue(),
     isOffline: () => offline.isOffline(),
   });
-  const encryptionTeller = createEncryptionReporter(
+  const encryptionReporter = createEncryptionReporter(
     encryption,
     options.onEncryption,
     rounds.change,
@@ -167,7 +169,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     report,
     names,
     staleFlows,
-    reportEncryption: encryptionTeller.tell,
+    reportEncryption: encryptionReporter.tell,
   });
   let isStopped = false;
 
@@ -186,7 +188,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       }),
     check: () => void check(),
   });
-  encryptionTeller.tell();
+  encryptionReporter.tell();
   if (table.settings) rounds.change();
 
   const isBusy = () => rounds.isWaiting() || staleFlows.isBusy();
@@ -194,21 +196,21 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
    * Applies a change to the endpoint table, passes it on to DNS and schedules a save to disk. Returns true if the table
    * changed.
    */
-  const take = (change: AssignmentsChange): boolean => {
+  const updateTable = (change: AssignmentsChange): boolean => {
     const { isChanged, names: changed } = changeTable(table, change);
     names.change(changed);
     if (isChanged) file.changed();
     return isChanged;
   };
-  const offline = createOfflineUpdates(table, take, rounds.change);
+  const offline = createOfflineUpdates(table, updateTable, rounds.change);
 
   return {
-    assignments: (given) => {
-      const change = offline.fromManagers(given);
+    assignments: (update) => {
+      const change = offline.fromManagers(update);
       if (reconciler.received(change)) rounds.change();
-      const hasChanged = take(change);
-      // Acknowledge the update's sequence number (`mark`) immediately if nothing changed and no work is pending. The
-      // kernel is then already up to date.
+      const hasChanged = updateTable(change);
+      // If nothing changed and no work is pending, the kernel is already up to date. In that case, report the update as
+      // applied at once. `mark` is its sequence number.
       if (!hasChanged && change.mark !== undefined && kernel.applied() && !isBusy())
         reconciler.reportApplied(change.mark);
       else if (hasChanged || change.mark !== undefined) rounds.change();
@@ -238,20 +240,20 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       await check();
     },
     switchBackend: async (name) => {
-      let refusal: unknown;
+      let switchError: unknown;
       await rounds.done();
       await rounds.add("switch", async () => {
         try {
           if (!(await backend.switchTo(name))) return;
           await encryption.probe();
         } catch (error) {
-          refusal = error;
+          switchError = error;
           return;
         }
         kernel.forget();
         await reconciler.apply();
       });
-      if (refusal !== undefined) throw refusal;
+      if (switchError !== undefined) throw switchError;
     },
     wipe: () => {
       rounds.dropChange();
@@ -274,7 +276,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       staleFlows.stop();
       reconciler.stop();
       await rounds.done();
-      encryptionTeller.stop();
+      encryptionReporter.stop();
       await flows.close();
       await file.close();
       dns?.close();
@@ -298,21 +300,21 @@ function meshStatus(backend: MeshBackend, report: Report): MeshStatus {
 function createEncryptionReporter(
   encryption: Encryption,
   onChange: MeshOptions["onEncryption"],
-  startRound: () => void,
+  scheduleReconcile: () => void,
 ) {
-  let told = "";
+  let lastReported = "";
   let timer: Timer | undefined;
   return {
     tell: () => {
-      const now = encryption.reportedState();
-      const text = JSON.stringify(now);
-      if (text !== told) onChange?.(now);
-      told = text;
+      const state = encryption.reportedState();
+      const text = JSON.stringify(state);
+      if (text !== lastReported) onChange?.(state);
+      lastReported = text;
       // Schedule a retry for postponed IPsec changes. They may be waiting for a backoff to end, or for peers to receive
       // this node's new keys.
       const waitMs = encryption.nextRoundInMs();
       clearTimeout(timer);
-      if (waitMs !== undefined) timer = setTimeout(startRound, waitMs);
+      if (waitMs !== undefined) timer = setTimeout(scheduleReconcile, waitMs);
     },
     stop: () => clearTimeout(timer),
   };

@@ -52,7 +52,7 @@ export function createOfflineUpdates(
      * Processes an update from the managers and returns a corrected copy, in which directly reported addresses and task
      * readiness replace outdated values.
      */
-    fromManagers: <Change extends AssignmentsChange>(given: Change): Change => {
+    fromManagers: <Change extends AssignmentsChange>(update: Change): Change => {
       if (!isConnected) {
         isConnected = true;
         setOffline(false);
@@ -61,7 +61,7 @@ export function createOfflineUpdates(
           setTimeout(() => putItems(moves.clear(table, table.settings?.nodeId)), MOVES_GRACE_MS),
         ];
       }
-      return readyTasks.correct(table, moves.correct(given));
+      return readyTasks.correct(table, moves.correct(update));
     },
     serving: (
       nodeId: string | undefined,

@@ -12,9 +12,9 @@ import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
 
 export type MeshInput =
   /**
-   * The first message. It transfers the MessagePort that connects to the DNS thread, and makes the worker test the
-   * kernel's features. The reply is `ready`, or an `unavailable` error if the host lacks a requirement. `dir` is where
-   * the endpoint table is saved.
+   * The first message. It makes the worker test the kernel's features, and transfers the MessagePort that connects to
+   * the DNS thread. `dir` is where the worker saves the addresses that it receives (the endpoint table). The reply is
+   * `ready`, or an `unavailable` error if the host lacks a requirement.
    */
   | {
       type: "init";

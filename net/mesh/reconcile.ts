@@ -27,7 +27,7 @@ const UNDERLAY_MTU_DEFAULT = 1_500;
  * The kinds of kernel object that perform NAT. If such an object had to be repaired, packets have bypassed NAT and left
  * wrong conntrack entries. Those entries must be deleted.
  */
-const TRANSLATING = ["nft-table", "iptables-chains", "ipvs"] as const;
+const NAT_OBJECT_KINDS = ["nft-table", "iptables-chains", "ipvs"] as const;
 
 export type ReconcilerDeps = {
   table: MeshTable;
@@ -52,8 +52,8 @@ export type Reconciler = {
   apply(): Promise<void>;
   check(): Promise<void>;
   /**
-   * Records the sequence number (`mark`) of an update from the managers. Returns true if the update needs a
-   * reconciliation regardless of whether it changed the endpoint table.
+   * Records the sequence number (`mark`) of an update from the managers. Returns true if a reconciliation is needed
+   * even if the update changed nothing. That is the case for the first complete update.
    */
   received(change: { isComplete: boolean; mark?: number }): boolean;
   /**
@@ -77,25 +77,24 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   let reportedIds: string[] = [];
 
   /**
-   * Sequence numbers of updates from the managers: the newest received (`taken`), and the newest reported as applied
-   * (`told`).
+   * The sequence numbers of the newest update received from the managers, and of the newest update reported as applied.
    */
-  const marks = { taken: 0, told: 0 };
+  const marks = { received: 0, reported: 0 };
   const reportApplied = (mark: number) => {
-    if (mark <= marks.told) return;
-    marks.told = mark;
-    const tell = () => notify({ type: "applied", mark });
-    if (dns) void dns.settled().then(tell);
-    else tell();
+    if (mark <= marks.reported) return;
+    marks.reported = mark;
+    const notifyApplied = () => notify({ type: "applied", mark });
+    if (dns) void dns.settled().then(notifyApplied);
+    else notifyApplied();
   };
-  let knownLegs: MeshPlan["legs"] = [];
-  const noteLegs = (plan: MeshPlan, interfaces: Interface[]) => {
-    const [gone, come] = differenceOf(knownLegs, plan.legs);
+  let knownAddresses: MeshPlan["legs"] = [];
+  const handleAddressChanges = (plan: MeshPlan, interfaces: Interface[]) => {
+    const [removed, added] = differenceOf(knownAddresses, plan.legs);
     // Announce addresses that now belong to tasks on other nodes. Local containers may still have the previous owner's
     // MAC address in their neighbour caches.
-    announcer.announce(announcementsOf(plan, come, table.settings?.nodeId, interfaces));
-    staleFlows.attachmentsRemoved(gone);
-    knownLegs = plan.legs;
+    announcer.announce(announcementsOf(plan, added, table.settings?.nodeId, interfaces));
+    staleFlows.attachmentsRemoved(removed);
+    knownAddresses = plan.legs;
   };
   /**
    * The state of the one-time cleanup of stale conntrack entries. The cleanup is due once the managers have sent their
@@ -120,12 +119,12 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     );
   };
 
-  const makePlan = (interfaces: Interface[]) =>
+  const computePlan = (interfaces: Interface[]) =>
     planHost(interfaces, reportedIds, backend.current(), encryption.canEncrypt());
   const applyRound = async () => {
     let interfaces = await routing.interfaces();
-    const plan = makePlan(interfaces);
-    const mark = marks.taken;
+    const plan = computePlan(interfaces);
+    const mark = marks.received;
     const isSweepDue = sweep === "due";
     const balanced = names.waiting();
     try {
@@ -136,7 +135,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
       report.roundCompleted(backend.current().problem(), plan.conflicts);
       if (isSweepDue) await sweepFlows(plan);
     } finally {
-      if (plan) noteLegs(plan, interfaces);
+      if (plan) handleAddressChanges(plan, interfaces);
       names.balanced(balanced);
       deps.reportEncryption();
       updateDns(interfaces);
@@ -151,25 +150,25 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     notify({ type: "passage", ...(passage ? { plan: passage } : {}) });
   };
 
-  let isOwnMissing = false;
+  let wasSelfMissing = false;
   const checkRound = async () => {
     await encryption.probeAgain();
     const interfaces = await routing.interfaces();
-    const plan = makePlan(interfaces);
+    const plan = computePlan(interfaces);
     if (!plan) {
       // This node is not in the list of peers. That is normal while the first update is still arriving in several
       // messages, so report an error only if the node was also missing at the previous check.
-      if (isOwnMissing) {
+      if (wasSelfMissing) {
         report.fail(
           new Error(
             "Cannot configure overlay networks: the managers' list of peers does not include this node",
           ),
         );
       }
-      isOwnMissing = table.settings !== undefined;
+      wasSelfMissing = table.settings !== undefined;
       return;
     }
-    isOwnMissing = false;
+    wasSelfMissing = false;
     // The desired state differs from the last applied state, because an update is outstanding or the host's bridges or
     // MTU changed. Apply it as a normal update instead of counting the differences as repairs.
     if (!Bun.deepEquals(plan, kernel.applied())) {
@@ -178,7 +177,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     }
     const counts = await kernel.repair(plan, interfaces);
     deps.reportEncryption();
-    if (TRANSLATING.some((kind) => (counts[kind] ?? 0) > 0))
+    if (NAT_OBJECT_KINDS.some((kind) => (counts[kind] ?? 0) > 0))
       staleFlows.rulesRepaired(plan, interfaces);
     report.repaired(counts);
     report.roundCompleted(backend.current().problem(), plan.conflicts);
@@ -188,7 +187,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     apply: applyRound,
     check: checkRound,
     received: (change) => {
-      marks.taken = change.mark ?? marks.taken;
+      marks.received = change.mark ?? marks.received;
       if (!change.isComplete || sweep !== "waits") return false;
       sweep = "due";
       return true;
@@ -199,7 +198,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     },
     reset: () => {
       reportedIds = [];
-      knownLegs = [];
+      knownAddresses = [];
       kernel.forget();
       updateDns([]);
     },

@@ -41,13 +41,13 @@ export function createReport(notify: (output: MeshOutput) => void): Report {
       }
     },
     repaired: (counts) => {
-      const what: string[] = [];
+      const summaries: string[] = [];
       for (const [kind, count] of Object.entries(counts)) {
         if (count === 0) continue;
         repairs[kind] = (repairs[kind] ?? 0) + count;
-        what.push(`${kind}: ${count}`);
+        summaries.push(`${kind}: ${count}`);
       }
-      if (what.length > 0) notify({ type: "repaired", what });
+      if (summaries.length > 0) notify({ type: "repaired", what: summaries });
     },
     status: () => ({
       repairs: { ...repairs },

@@ -43,12 +43,12 @@ export type Routing = {
    */
   observe(hasIpv6: boolean): Promise<RoutingState>;
   /**
-   * Changes the kernel's routing state from `found` to the desired state `plan`. It first adds the missing objects,
+   * Changes the kernel's routing state from `actual` to the desired state `plan`. It first adds the missing objects,
    * then calls `filter` to update the filter rules, and finally removes obsolete objects.
    * @throws {ClusterError} with code `unavailable` if a command fails. All commands are attempted, and the first error
    * is reported.
    */
-  apply(plan: MeshPlan, found: RoutingState, filter: () => Promise<void>): Promise<DriftCounts>;
+  apply(plan: MeshPlan, actual: RoutingState, filter: () => Promise<void>): Promise<DriftCounts>;
   /**
    * Sets the sysctls and bridge flags that differ from the desired values. Returns the number of values that shoal had
    * set earlier and other software has since changed.
@@ -78,7 +78,7 @@ const HARMLESS =
 /** Creates the routing layer. `run` executes ip, bridge, sysctl and iptables. */
 export function kernelRouting(run: RunCommand): Routing {
   /** The devices whose sysctls have already been written, with their interface indexes. */
-  const settled = new Map<string, number>();
+  const configuredDevices = new Map<string, number>();
   /** The interface indexes of the bridge ports known to have hairpin mode. */
   let hairpinned = new Set<number>();
 
@@ -86,17 +86,17 @@ export function kernelRouting(run: RunCommand): Routing {
 
   /** True if accept rules were added to ip6tables. They must be removed when the last IPv6 network is deleted. */
   let hasFirewall6 = false;
-  const repairFirewall6 = async (backendRules: readonly string[], isWanted: boolean) => {
-    if (!isWanted && !hasFirewall6) return 0;
+  const repairFirewall6 = async (backendRules: readonly string[], isNeeded: boolean) => {
+    if (!isNeeded && !hasFirewall6) return 0;
     const count = await editSharedChains(run, {
       tool: "ip6tables",
       table: "filter",
       plan: (listing) =>
-        isWanted ? planFirewall6(listing, backendRules) : planFirewall6Removal(listing),
+        isNeeded ? planFirewall6(listing, backendRules) : planFirewall6Removal(listing),
       // Optional, because a host without ip6tables has no IPv6 firewall that could block traffic.
       isOptional: true,
     });
-    hasFirewall6 = isWanted;
+    hasFirewall6 = isNeeded;
     return count;
   };
 
@@ -123,8 +123,8 @@ export function kernelRouting(run: RunCommand): Routing {
   return {
     interfaces,
     observe,
-    apply: async (plan, found, filter) => {
-      const steps = diffRouting(plan, found);
+    apply: async (plan, actual, filter) => {
+      const steps = diffRouting(plan, actual);
       const errors: unknown[] = [];
       const attempt = async (act: () => Promise<void>) => {
         try {
@@ -137,9 +137,9 @@ export function kernelRouting(run: RunCommand): Routing {
       await attempt(() => batch("bridge", steps.bridge, false));
       // Enable IPv6 on each device that is about to get an address. It may be disabled by default for new devices, or
       // may have been turned off manually.
-      const allowed = steps.ip6.flatMap((line) => /^addr .* dev (\S+)/.exec(line)?.[1] ?? []);
-      if (allowed.length > 0) {
-        const keys = allowed.map((device) => `net.ipv6.conf.${device}.disable_ipv6=0`);
+      const ipv6Devices = steps.ip6.flatMap((line) => /^addr .* dev (\S+)/.exec(line)?.[1] ?? []);
+      if (ipv6Devices.length > 0) {
+        const keys = ipv6Devices.map((device) => `net.ipv6.conf.${device}.disable_ipv6=0`);
         await run(["sysctl", "-e", "-q", "-w", ...keys]);
       }
       await attempt(() => batch("ip -6", steps.ip6, false));
@@ -150,13 +150,13 @@ export function kernelRouting(run: RunCommand): Routing {
       if (errors.length > 0) throw errors[0];
       return steps.counts;
     },
-    repairSysctls: async (plan, found) => {
-      const indexes = new Map(found.map((device) => [device.name, device.index]));
-      const wanted = plan.sysctls.filter(
+    repairSysctls: async (plan, devices) => {
+      const indexes = new Map(devices.map((device) => [device.name, device.index]));
+      const desired = plan.sysctls.filter(
         (sysctl) => sysctl.device === undefined || indexes.has(sysctl.device),
       );
-      const current = await run(["sysctl", "-e", ...wanted.map((sysctl) => sysctl.key)]);
-      const changes = diffSysctls(wanted, parseSysctls(current.stdout));
+      const current = await run(["sysctl", "-e", ...desired.map((sysctl) => sysctl.key)]);
+      const changes = diffSysctls(desired, parseSysctls(current.stdout));
       if (changes.length > 0) {
         const lines = changes.map((change) => change.line);
         const result = await run(["sysctl", "-e", "-q", "-w", ...lines]);
@@ -168,7 +168,7 @@ export function kernelRouting(run: RunCommand): Routing {
         }
       }
       const unfiltered = plan.filter.hasBrNetfilter
-        ? found.filter(({ name, isFiltered }) => isBridgeName(name) && isFiltered === false)
+        ? devices.filter(({ name, isFiltered }) => isBridgeName(name) && isFiltered === false)
         : [];
       // Enable netfilter with per-bridge flags. The host-wide sysctl would also filter unrelated bridges, such as those
       // of virtual machines.
@@ -180,18 +180,18 @@ export function kernelRouting(run: RunCommand): Routing {
         true,
       );
       const drifted = [...changes, ...unfiltered.map(({ name }) => ({ device: name }))].filter(
-        ({ device = "" }) => settled.get(device) === (indexes.get(device) ?? 0),
+        ({ device = "" }) => configuredDevices.get(device) === (indexes.get(device) ?? 0),
       );
-      settled.clear();
-      settled.set("", 0);
-      for (const { device } of wanted) {
-        if (device !== undefined) settled.set(device, indexes.get(device) ?? 0);
+      configuredDevices.clear();
+      configuredDevices.set("", 0);
+      for (const { device } of desired) {
+        if (device !== undefined) configuredDevices.set(device, indexes.get(device) ?? 0);
       }
       return drifted.length;
     },
     repairPorts: async () => {
-      const found = await interfaces();
-      const ports = portsWithoutHairpin(found);
+      const devices = await interfaces();
+      const ports = portsWithoutHairpin(devices);
       await batch(
         "bridge",
         ports.map(({ name }) => `link set dev ${name} hairpin on`),
@@ -199,7 +199,7 @@ export function kernelRouting(run: RunCommand): Routing {
       );
       const drifted = ports.filter(({ index }) => hairpinned.has(index));
       hairpinned = new Set([
-        ...found.filter(({ hairpin }) => hairpin).map(({ index }) => index),
+        ...devices.filter(({ hairpin }) => hairpin).map(({ index }) => index),
         ...ports.map(({ index }) => index),
       ]);
       return drifted.length;
@@ -223,7 +223,7 @@ export function kernelRouting(run: RunCommand): Routing {
       await wipe6();
       await repairFilter((listing) => planFirewallRemoval(listing, dataPathPort));
       await repairRaw("iptables", planRawRemoval);
-      settled.clear();
+      configuredDevices.clear();
     },
   };
 }
@@ -254,7 +254,7 @@ function createCommands(run: RunCommand) {
   };
   const interfaces = async () => parseInterfaces(await read(["ip", "-j", "-d", "addr", "show"]));
 
-  const observe6 = async (found: Interface[]) => {
+  const observe6 = async (devices: Interface[]) => {
     const proto = ["proto", String(ROUTE_PROTOCOL)];
     const [neighbours, routes, rules, proxies] = await Promise.all([
       read(["ip", "-j", "-6", "neigh", "show", "nud", "permanent"]),
@@ -263,7 +263,7 @@ function createCommands(run: RunCommand) {
       read(["ip", "-j", "-6", "neigh", "show", "proxy"]),
     ]);
     const six = {
-      addresses: observedAddresses6(found),
+      addresses: observedAddresses6(devices),
       neighbours: parseNeighbours6(neighbours),
       routes: parseRoutes6(routes),
       rules: parseRules(rules),
@@ -272,16 +272,17 @@ function createCommands(run: RunCommand) {
     return { six, foreign: parseForeignRules(rules) };
   };
   const observe = async (hasIpv6: boolean): Promise<RoutingState> => {
-    const [found, neighbours, forwarding, routes, rules] = await Promise.all([
+    const [devices, neighbours, forwarding, routes, rules] = await Promise.all([
       interfaces(),
       readOfDevice(["ip", "-j", "-4", "neigh", "show", "dev", MESH_DEVICE]),
       readOfDevice(["bridge", "-j", "fdb", "show", "dev", MESH_DEVICE]),
       read(["ip", "-j", "-4", "route", "show", "table", "all", "proto", String(ROUTE_PROTOCOL)]),
       read(["ip", "-j", "-4", "rule", "show"]),
     ]);
-    const ipv6 = hasIpv6 || observedAddresses6(found).size > 0 ? await observe6(found) : undefined;
+    const ipv6 =
+      hasIpv6 || observedAddresses6(devices).size > 0 ? await observe6(devices) : undefined;
     return {
-      ...observedDevice(found, MESH_DEVICE),
+      ...observedDevice(devices, MESH_DEVICE),
       neighbours: parseNeighbours(neighbours),
       forwarding: parseForwarding(forwarding),
       routes: parseRoutes(routes),

@@ -1,10 +1,10 @@
 /**
  * Edits iptables chains that Docker, firewall tools and the administrator also edit.
  *
- * The chains can change at any time after they are listed. Rules are therefore deleted by content, never by number, and
- * all commands computed from one listing run as one transaction, which fails as a whole if it no longer applies. An
- * insert by number can only misplace the inserted rule, and the chains are listed again after each transaction to
- * detect that.
+ * The chains can change at any time after they are listed. Rules are therefore deleted by content, never by number. All
+ * commands computed from one listing run as one transaction, which fails as a whole if it no longer applies. Inserting
+ * by number is safe, because at worst the new rule ends up in the wrong position. The chains are listed again after
+ * each transaction to detect that.
  */
 import { ClusterError } from "../../core/errors.ts";
 import { errorSummary, type RunCommand } from "./backends/backend.ts";

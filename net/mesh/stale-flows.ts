@@ -26,10 +26,10 @@ const PENDING_ADDRESSES_MAX = 4_096;
 
 export type StaleFlows = {
   /**
-   * Deletes the conntrack entries of task addresses that no longer exist. Each item of `legs` has the form
-   * `address@nodeId@taskId`.
+   * Deletes the conntrack entries of task addresses that no longer exist. Each item has the form `<address>@<node
+   * ID>@<task ID>`.
    */
-  attachmentsRemoved(legs: readonly string[]): void;
+  attachmentsRemoved(entries: readonly string[]): void;
   /**
    * Deletes the stale conntrack entries of tasks that are no longer ready and of published ports that have changed.
    * Call this after each reconciliation.
@@ -48,7 +48,7 @@ export type StaleFlows = {
 
 /** Creates the cleaner of stale conntrack entries. `fail` is called once for each new error. */
 export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => void): StaleFlows {
-  const toForget = new Map<string, "all" | "over">();
+  const pendingAddresses = new Map<string, "all" | "over">();
   /**
    * Pending conntrack queries for UDP flows that started before their published port had any tasks. These flows must be
    * deleted: NAT is decided on a flow's first packet, so a client that keeps sending from the same port would never
@@ -61,48 +61,51 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
    */
   let afterRepair: FlowQuery[] = [];
   /**
-   * Pending conntrack queries for ports that were unpublished or moved to another service. `wayTo` classifies a flow's
-   * destination: `task` is a reachable task, `lost` is an unreachable task, and `others` is anything else.
+   * Pending conntrack queries for ports that were unpublished or moved to another service. `classify` says where a flow
+   * leads: `task` is a reachable task, `lost` is an unreachable task, and `others` is anything else.
    */
-  const closed: { asked: FlowQuery; wayTo(address: string): "task" | "lost" | "others" }[] = [];
-  let knownLegs: MeshPlan["legs"] = [];
+  const closed: { query: FlowQuery; classify(address: string): "task" | "lost" | "others" }[] = [];
+  let knownAddresses: MeshPlan["legs"] = [];
   /** The addresses of this node's ready tasks as of the last reconciliation. */
   let ownReady: MeshPlan["ready"] = [];
   /** The published ports as of the last reconciliation. */
-  let known: Record<Family, Published> = { ipv4: NOTHING_PUBLISHED, ipv6: NOTHING_PUBLISHED };
+  let published: Record<Family, Published> = { ipv4: NOTHING_PUBLISHED, ipv6: NOTHING_PUBLISHED };
   let problem: string | undefined;
-  let isForgetting = false;
+  let isDeleting = false;
   let isStopped = false;
 
-  const note = (address: string, which: "all" | "over") => {
-    if (toForget.size < PENDING_ADDRESSES_MAX) toForget.set(address, which);
+  const queueAddress = (address: string, scope: "all" | "over") => {
+    if (pendingAddresses.size < PENDING_ADDRESSES_MAX) pendingAddresses.set(address, scope);
   };
-  const forget = async () => {
-    const now = new Map(toForget);
-    toForget.clear();
-    const wanted = [...reopened.splice(0), ...afterRepair];
+  const deletePending = async () => {
+    const batch = new Map(pendingAddresses);
+    pendingAddresses.clear();
+    const queries = [...reopened.splice(0), ...afterRepair];
     afterRepair = [];
-    const found = await flows.find(new Set(now.keys()));
-    const isDue = (flow: Flow) => flow.isOver || now.get(flowSource(flow)) === "all";
+    const found = await flows.find(new Set(batch.keys()));
+    const isDue = (flow: Flow) => flow.isOver || batch.get(flowSource(flow)) === "all";
     await flows.delete(found.filter(isDue));
-    for (const asked of wanted) await flows.delete(await flows.findByDestination(asked));
-    for (const { asked, wayTo } of closed.splice(0)) {
-      const left = await flows.findByDestination(asked);
+    for (const query of queries) await flows.delete(await flows.findByDestination(query));
+    for (const { query, classify } of closed.splice(0)) {
+      const remaining = await flows.findByDestination(query);
       // Delete a TCP flow only if its task is unreachable. Otherwise the connection closes by itself when the task
       // stops. Always delete UDP flows to tasks, because they never expire while the client keeps sending.
-      const isDone = (flow: Flow) => {
-        const way = wayTo(flowSource(flow));
-        return way === "lost" || (way === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
+      const isStale = (flow: Flow) => {
+        const kind = classify(flowSource(flow));
+        return kind === "lost" || (kind === "task" && flow.protocol === PROTOCOL_NUMBERS.udp);
       };
-      await flows.delete(left.filter(isDone));
+      await flows.delete(remaining.filter(isStale));
     }
   };
-  const forgetSoon = async () => {
-    if (isForgetting) return;
-    isForgetting = true;
-    while (toForget.size + reopened.length + afterRepair.length + closed.length > 0 && !isStopped) {
+  const runDeletions = async () => {
+    if (isDeleting) return;
+    isDeleting = true;
+    while (
+      pendingAddresses.size + reopened.length + afterRepair.length + closed.length > 0 &&
+      !isStopped
+    ) {
       try {
-        await forget();
+        await deletePending();
         problem = undefined;
       } catch (error) {
         // Report the error and continue. The affected clients will time out.
@@ -111,82 +114,84 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
         problem = message;
       }
     }
-    isForgetting = false;
+    isDeleting = false;
   };
 
   /**
-   * When a local task stops being ready, queues the conntrack entries of its closed connections for deletion. As few
-   * entries as possible should remain when the container exits. Docker deletes the remaining ones, and its method can
-   * also break other tasks' live connections (see flows.ts).
+   * When a local task stops being ready, queues the conntrack entries of its closed connections for deletion. Docker
+   * deletes any entries that remain when the container exits, in a way that can break other tasks' live connections
+   * (see flows.ts). Deleting them early reduces that risk.
    */
-  const noteReady = ({ ready }: MeshPlan) => {
-    const [gone] = differenceOf(ownReady, ready);
-    for (const address of gone) if (!toForget.has(address)) note(address, "over");
+  const trackReadyTasks = ({ ready }: MeshPlan) => {
+    const [removed] = differenceOf(ownReady, ready);
+    for (const address of removed)
+      if (!pendingAddresses.has(address)) queueAddress(address, "over");
     ownReady = ready;
   };
-  const notePorts = (plan: MeshPlan, interfaces: readonly Interface[]) => {
-    const now: typeof known = {
-      ipv4: publishedBy(plan.filter, known.ipv4),
-      ipv6: plan.filter6 ? publishedBy(plan.filter6, known.ipv6) : NOTHING_PUBLISHED,
+  const trackPorts = (plan: MeshPlan, interfaces: readonly Interface[]) => {
+    const current: typeof published = {
+      ipv4: publishedBy(plan.filter, published.ipv4),
+      ipv6: plan.filter6 ? publishedBy(plan.filter6, published.ipv6) : NOTHING_PUBLISHED,
     };
     for (const family of ["ipv4", "ipv6"] as const) {
-      const [before, after] = [known[family], now[family]];
+      const [before, after] = [published[family], current[family]];
       if (before === after) continue;
-      const come = [...after.servedUdp].filter((port) => !before.servedUdp.has(port));
-      const gone = [...before.serviceOf.keys()].filter(
+      const opened = [...after.servedUdp].filter((port) => !before.servedUdp.has(port));
+      const removed = [...before.serviceOf.keys()].filter(
         (port) => after.serviceOf.get(port) !== before.serviceOf.get(port),
       );
-      if (come.length + gone.length === 0) continue;
+      if (opened.length + removed.length === 0) continue;
       const addresses = ownAddresses(family, interfaces);
-      if (come.length > 0) {
-        reopened.push({ family, addresses, ports: new Set(come), isTranslated: false });
+      if (opened.length > 0) {
+        reopened.push({ family, addresses, ports: new Set(opened), isTranslated: false });
       }
-      if (gone.length === 0) continue;
-      const asked = { family, addresses, ports: new Set(gone), isTranslated: true };
-      const ways = reachableAddresses(family, plan);
+      if (removed.length === 0) continue;
+      const query = { family, addresses, ports: new Set(removed), isTranslated: true };
+      const reachable = reachableAddresses(family, plan);
       // Collect the task addresses, so that only flows to tasks are deleted. A standalone container may publish the
       // same port, and its connections must be left alone.
-      const tasks = new Set([...knownLegs, ...plan.legs].map((leg) => leg.split("@")[0]));
-      const wayTo = (address: string) => {
+      const tasks = new Set([...knownAddresses, ...plan.legs].map((entry) => entry.split("@")[0]));
+      const classify = (address: string) => {
         if (!tasks.has(address)) return "others";
-        return ways.has(address) ? "task" : "lost";
+        return reachable.has(address) ? "task" : "lost";
       };
-      closed.push({ asked, wayTo });
+      closed.push({ query, classify });
     }
-    known = now;
-    knownLegs = plan.legs;
+    published = current;
+    knownAddresses = plan.legs;
   };
 
   return {
-    attachmentsRemoved: (legs) => {
-      for (const leg of legs) {
-        const address = leg.split("@")[0];
-        if (address !== undefined) note(address, "all");
+    attachmentsRemoved: (entries) => {
+      for (const entry of entries) {
+        const address = entry.split("@")[0];
+        if (address !== undefined) queueAddress(address, "all");
       }
-      void forgetSoon();
+      void runDeletions();
     },
     served: (plan, interfaces) => {
-      noteReady(plan);
-      notePorts(plan, interfaces);
-      void forgetSoon();
+      trackReadyTasks(plan);
+      trackPorts(plan, interfaces);
+      void runDeletions();
     },
     rulesRepaired: ({ filter, filter6 }, interfaces) => {
       // Flows that started while the rules were missing have no NAT and never reach a task.
       afterRepair = (filter6 ? [filter, filter6] : [filter]).flatMap(({ family, virtualIps }) => {
-        const { servedUdp: ports } = known[family];
+        const { servedUdp: ports } = published[family];
         if (virtualIps.length + ports.size === 0) return [];
         const services = new Set(virtualIps.map(({ address }) => addressDigits(family, address)));
         const addresses = ownAddresses(family, interfaces);
         return [{ family, addresses, ports, services, isTranslated: false }];
       });
-      void forgetSoon();
+      void runDeletions();
     },
     sweep: async (plan) => {
       const stray = strayFlowSources(plan, await flows.translatedSources());
-      for (const address of stray.slice(0, PENDING_ADDRESSES_MAX)) toForget.set(address, "all");
-      void forgetSoon();
+      for (const address of stray.slice(0, PENDING_ADDRESSES_MAX))
+        pendingAddresses.set(address, "all");
+      void runDeletions();
     },
-    isBusy: () => isForgetting,
+    isBusy: () => isDeleting,
     stop: () => {
       isStopped = true;
     },

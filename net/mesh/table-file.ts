@@ -44,7 +44,7 @@ export function createTableSaver(
   return {
     changed: () => {
       timer ??= setTimeout(() => {
-        // Wait for the save in progress. The next save then includes all changes made in the meantime.
+        // Wait for any save in progress to finish first. The next save then includes all changes made in the meantime.
         void saving.then(() => (timer === undefined ? undefined : save()));
       }, SAVE_DELAY_MS);
     },

@@ -55,7 +55,7 @@ const KINDS_MAX = 64;
  * The maximum length of a task's status message or error. Both are stored in the replicated state for as long as the
  * task exists.
  */
-const SHOWN_LENGTH_MAX = 4_096;
+const DISPLAY_LENGTH_MAX = 4_096;
 
 /** The format of an image layer digest. Registries and engines use only SHA-256 for layers. */
 export const LAYER_DIGEST = /^sha256:[0-9a-f]{64}$/;
@@ -75,7 +75,7 @@ export const shortText = z.string().max(256);
 export const text = z.string().max(4_096);
 export const pem = z.string().max(16_384);
 /** Text for display. It is truncated instead of rejected, so that the rest of the message still arrives. */
-const shownText = z.string().transform(cutText);
+const displayText = z.string().transform(truncateText);
 export const count = z.number().int().nonnegative();
 const amount = z.number().nonnegative();
 /** A schema for binary data. It accepts the Buffer that the MessagePack decoder returns without copying it. */
@@ -127,8 +127,8 @@ const taskState = z.enum(Object.keys(TASK_STATE_ORDER) as [TaskState, ...TaskSta
 export const taskStatus = z.object({
   state: taskState,
   atMs: z.number(),
-  message: shownText,
-  err: shownText.exactOptional(),
+  message: displayText,
+  err: displayText.exactOptional(),
   container: z
     .object({ id: shortText, pid: z.number().int(), exitCode: z.number().int() })
     .exactOptional(),
@@ -152,7 +152,7 @@ export const taskStatus = z.object({
     .array(z.object({ port: shortText, isOpen: z.boolean() }))
     .max(64)
     .exactOptional(),
-  startedAgain: z.object({ count, atMs: z.number(), why: shownText }).exactOptional(),
+  startedAgain: z.object({ count, atMs: z.number(), why: displayText }).exactOptional(),
 } satisfies Fields<TaskStatus>);
 
 export const sessionOpen = z.object({
@@ -345,9 +345,9 @@ export const nodeUsage = z.object({
   past: z.array(usagePoint).max(USAGE_POINTS_MAX).exactOptional(),
 });
 
-function cutText(given: string): string {
-  if (given.length <= SHOWN_LENGTH_MAX) return given;
-  return `${given.slice(0, SHOWN_LENGTH_MAX)}… (${given.length - SHOWN_LENGTH_MAX} more characters)`;
+function truncateText(value: string): string {
+  if (value.length <= DISPLAY_LENGTH_MAX) return value;
+  return `${value.slice(0, DISPLAY_LENGTH_MAX)}… (${value.length - DISPLAY_LENGTH_MAX} more characters)`;
 }
 
 function isItem(value: unknown): boolean {

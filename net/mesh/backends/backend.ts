@@ -16,7 +16,7 @@ export type BackendName = (typeof BACKEND_NAMES)[number];
 export type ConnectionCount = {
   serviceId: string;
   family: Family;
-  /** The frontend that clients connected to: a virtual IP, or `<published port>/<protocol>`. */
+  /** The frontend that clients connected to: either a virtual IP, or a published port as `<port>/<protocol>`. */
   face: string;
   /** The count since the kernel's counter was created. */
   connections: number;
@@ -24,7 +24,10 @@ export type ConnectionCount = {
 
 export type MeshBackend = {
   readonly name: BackendName;
-  /** True if virtual IPs must be local addresses of the host, as IPVS requires. Otherwise they only get a route. */
+  /**
+   * True if this backend needs the virtual IPs to be local addresses of the host, as IPVS does. Other backends need
+   * only a route to each virtual IP.
+   */
   readonly hasLocalVirtualIps: boolean;
   /** Sysctls that this backend needs in addition to the common set. */
   readonly sysctls: readonly MeshSysctl[];
@@ -40,8 +43,10 @@ export type MeshBackend = {
   probe(sample: FilterPlan): Promise<void>;
   /**
    * Installs the rules for the desired IPv4 state (`plan`) and IPv6 state (`plan6`). Without `plan6`, the IPv6 rules
-   * are removed. nftables uses one transaction, iptables one per table, and IPVS one per object. After a failure, the
-   * next call rewrites all rules. An IPv6 failure does not affect IPv4, and is reported by `problem()`.
+   * are removed. An IPv6 failure does not affect IPv4, and is reported by `problem()`.
+   *
+   * nftables applies the change in one transaction, iptables in one per table, and IPVS in one per object. After a
+   * failure, the next call rewrites all rules.
    * @throws {ClusterError} with code `unavailable` if a command fails. The message includes its error output.
    */
   apply(plan: FilterPlan, plan6?: FilterPlan): Promise<void>;
@@ -82,7 +87,7 @@ const COMMAND_TIMEOUT_MS = 60_000;
  * The maximum number of attempts for a command. `ip` and `bridge` listings are retried if a concurrent kernel change
  * interrupted them.
  */
-const READS_MAX = 5;
+const ATTEMPTS_MAX = 5;
 
 /**
  * Returns a command runner. `prefix` is prepended to each command, for example `nsenter` for another network namespace.
@@ -90,9 +95,9 @@ const READS_MAX = 5;
 export function commandRunner(prefix: string[] = []): RunCommand {
   const run = runOnce(prefix);
   return async (argv, stdin) => {
-    for (let reads = 1; ; reads++) {
+    for (let attempt = 1; ; attempt++) {
       const result = await run(argv, stdin);
-      if (reads >= READS_MAX || !result.stderr.includes("Dump was interrupted")) return result;
+      if (attempt >= ATTEMPTS_MAX || !result.stderr.includes("Dump was interrupted")) return result;
     }
   };
 }
@@ -147,7 +152,10 @@ export function commandReaders(run: RunCommand) {
       const text = `Failed to run "${argv.join(" ")}": ${errorSummary(result)}`;
       throw new ClusterError("unavailable", text);
     },
-    /** Returns empty output if the command fails, as it does when the device does not exist. */
+    /**
+     * Runs a command that reads a network device's state. Returns an empty string if the command fails, which happens
+     * when the device does not exist.
+     */
     readOfDevice: async (argv: string[]): Promise<string> => {
       const result = await run(argv);
       return result.code === 0 ? result.stdout : "";

@@ -1,16 +1,16 @@
 /**
  * Turns the kernel's per-service connection counters into totals that never decrease. A kernel counter resets when its
- * table or chain is replaced, or when its service has no tasks, so the last value read before a reset is added to later
- * values.
+ * table or chain is replaced, or when its service has no tasks. The last value read before a reset is therefore added
+ * to later values.
  *
- * Connections made between the last read and a reset are not counted. Earlier connections are also lost if an agent
- * restart resets the counters.
+ * Connections made between the last read and a reset are not counted. The totals are kept only in memory, so they start
+ * again from the kernel's values when the agent restarts.
  */
 import type { ConnectionCount } from "./backend.ts";
 import type { FilterPlan } from "../plan/plan.ts";
 
 /** The minimum time for which the counters are cached after they are read from the kernel. */
-const FRESH_MS = 1_000;
+const CACHE_MS_MIN = 1_000;
 /**
  * The counters are cached for this many times as long as they took to read. This limits reading to about 5% of the
  * time.
@@ -20,7 +20,7 @@ const READ_COST_FACTOR = 20;
  * A stored total is dropped once its kernel counter has been missing from this many reads. A counter may be missing
  * briefly during an update.
  */
-const ABSENCES_MAX = 60;
+const MISSING_READS_MAX = 60;
 
 export type ConnectionTotals = {
   /** Returns the connection totals since the agent started, for the services that currently exist. */
@@ -35,7 +35,7 @@ export function connectionTotals(
   readCounts: () => Promise<ConnectionCount[]>,
   nowMs: () => number = () => performance.now(),
 ): ConnectionTotals {
-  const known = new Map<string, { seen: number; before: number; absences: number }>();
+  const counters = new Map<string, { lastValue: number; carried: number; missingReads: number }>();
   let last: { untilMs: number; totals: Promise<ConnectionCount[]> } | undefined;
   const readNow = async () => {
     const counts = await readCounts();
@@ -43,18 +43,18 @@ export function connectionTotals(
     const totals = counts.map((count) => {
       const key = `${count.serviceId} ${count.family} ${count.face}`;
       present.add(key);
-      const entry = known.get(key) ?? { seen: 0, before: 0, absences: 0 };
+      const entry = counters.get(key) ?? { lastValue: 0, carried: 0, missingReads: 0 };
       // A lower value means that the kernel's counter was reset.
-      if (count.connections < entry.seen) entry.before += entry.seen;
-      entry.seen = count.connections;
-      entry.absences = 0;
-      known.set(key, entry);
-      return { ...count, connections: entry.before + entry.seen };
+      if (count.connections < entry.lastValue) entry.carried += entry.lastValue;
+      entry.lastValue = count.connections;
+      entry.missingReads = 0;
+      counters.set(key, entry);
+      return { ...count, connections: entry.carried + entry.lastValue };
     });
-    for (const [key, entry] of known) {
+    for (const [key, entry] of counters) {
       if (present.has(key)) continue;
-      entry.absences += 1;
-      if (entry.absences >= ABSENCES_MAX) known.delete(key);
+      entry.missingReads += 1;
+      if (entry.missingReads >= MISSING_READS_MAX) counters.delete(key);
     }
     return totals;
   };
@@ -68,7 +68,7 @@ export function connectionTotals(
           () => {
             const endMs = nowMs();
             reading.untilMs = Math.max(
-              startMs + FRESH_MS,
+              startMs + CACHE_MS_MIN,
               endMs + (endMs - startMs) * READ_COST_FACTOR,
             );
           },
@@ -101,10 +101,10 @@ export function countsOf(
   },
 ): ConnectionCount[] {
   const { family } = plan;
-  const count = (serviceId: string, face: string, connections: number | undefined) => ({
+  const count = (serviceId: string, frontend: string, connections: number | undefined) => ({
     serviceId,
     family,
-    face,
+    face: frontend,
     connections: connections ?? 0,
   });
   return [

@@ -9,8 +9,8 @@ import type { FilterPlan } from "../plan/plan.ts";
 
 export type FamilyBackend = {
   /**
-   * Installs the rules for `plan`, the desired state of this address family. `ipv4` is the desired IPv4 state, which
-   * the IPv6 backend also needs.
+   * Installs the rules for `plan`, the desired state of this backend's address family. `ipv4` is always the desired
+   * IPv4 state, because the IPv6 backend needs it too.
    * @throws {ClusterError} with code `unavailable` if a command fails. The message includes the command's error output.
    */
   apply(plan: FilterPlan, ipv4: FilterPlan): Promise<void>;
@@ -32,19 +32,19 @@ export type FamilyPair = Pick<MeshBackend, "apply" | "problem" | "repair" | "isP
 export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair {
   /**
    * The state of the IPv6 rules:
-   * - `wanted`: they should exist.
+   * - `desired`: they should exist.
    * - `absent`: they are known not to exist.
    * - `unknown`: an earlier agent process may have left some behind.
    */
   let state: "unknown" | "wanted" | "absent" = "unknown";
-  let wanted: { plan: FilterPlan; ipv4: FilterPlan } | undefined;
+  let desired: { plan: FilterPlan; ipv4: FilterPlan } | undefined;
   let problem: string | undefined;
 
   const applyIpv6 = async () => {
     try {
-      if (wanted) {
+      if (desired) {
         state = "wanted";
-        await ipv6.apply(wanted.plan, wanted.ipv4);
+        await ipv6.apply(desired.plan, desired.ipv4);
       } else if (state === "wanted" || (state === "unknown" && (await ipv6.isPresent()))) {
         await ipv6.wipe();
         state = "absent";
@@ -52,7 +52,7 @@ export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair
       problem = undefined;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      problem = wanted
+      problem = desired
         ? `Failed to configure IPv6 on this node (IPv4 is unaffected): ${error.message}`
         : `Failed to remove unused IPv6 rules on this node: ${error.message}`;
     }
@@ -60,14 +60,14 @@ export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair
 
   return {
     apply: async (plan, plan6) => {
-      wanted = plan6 ? { plan: plan6, ipv4: plan } : undefined;
+      desired = plan6 ? { plan: plan6, ipv4: plan } : undefined;
       await ipv4.apply(plan, plan);
       await applyIpv6();
     },
     problem: () => problem,
     repair: async () => {
       const counts = await ipv4.repair();
-      if (problem === undefined) return wanted ? sum(counts, await ipv6.repair()) : counts;
+      if (problem === undefined) return desired ? sum(counts, await ipv6.repair()) : counts;
       await applyIpv6();
       return counts;
     },
@@ -75,7 +75,7 @@ export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair
     wipe: async () => {
       await ipv4.wipe();
       if (state === "wanted" || (await ipv6.isPresent())) await ipv6.wipe();
-      wanted = undefined;
+      desired = undefined;
       problem = undefined;
       state = "absent";
     },
@@ -84,7 +84,7 @@ export function familyPair(ipv4: FamilyBackend, ipv6: FamilyBackend): FamilyPair
 
 function sum(a: DriftCounts, b: DriftCounts): DriftCounts {
   const total: DriftCounts = { ...a };
-  // Object.keys loses the key type.
+  // The cast is needed because Object.keys types the keys as strings.
   for (const kind of Object.keys(b) as (keyof DriftCounts)[])
     total[kind] = (a[kind] ?? 0) + (b[kind] ?? 0);
   return total;

@@ -1,17 +1,17 @@
 /**
  * Renders the desired filtering and load-balancing state as iptables chains, without I/O. The rules mirror the nftables
  * rules, which `../kernel/render.ts` explains. They live in chains named `SH-…`, entered by one jump from each built-in
- * chain.
+ * chain. IPv4 and IPv6 have the same chains (`../plan/family.ts`).
  *
- * Trees of chains replace nftables sets and maps, with at most 16 rules per chain and four levels for an IPv4 address.
- * A packet therefore passes tens of rules instead of thousands, a service update rewrites one or two small chains, and
- * ipset is not needed. IPv4 and IPv6 have the same chains (`../plan/family.ts`).
+ * iptables has no sets or maps, so addresses are looked up in trees of chains. Each chain has at most 16 rules, and an
+ * IPv4 address takes four levels. A packet therefore passes tens of rules instead of thousands, a service update
+ * rewrites one or two small chains, and ipset is not needed.
  *
  * With `balancer: "ipvs"`, the chains mark new connections for IPVS instead of applying DNAT. Connections to
  * 127.0.0.0/8 still use DNAT, because IPVS does not send them off the host.
  *
- * The packet counter of the rule that jumps to a service's chain serves as the service's connection count, since task
- * changes do not rewrite that rule.
+ * A service's connection count is the packet counter of the rule that jumps to its chain. That rule is not rewritten
+ * when the service's tasks change.
  */
 import { portFrontend } from "./connections.ts";
 import {
@@ -52,7 +52,8 @@ export const IPTABLES_TABLES = ["raw", "mangle", "nat", "filter"] as const;
 export type IptablesTable = (typeof IPTABLES_TABLES)[number];
 
 /**
- * A jump into one of shoal's chains. It must be the first rule of `chain`, which is a built-in chain or DOCKER-USER.
+ * A rule that jumps into one of shoal's chains. It must be the first rule of `chain`, which is a built-in chain or
+ * DOCKER-USER.
  */
 export type IptablesHook = { table: IptablesTable; chain: string; rule: string };
 export type IptablesRules = {
@@ -91,18 +92,19 @@ const hex = (value: number) => `0x${(value >>> 0).toString(16)}`;
 const masked = (mark: number) => `${hex(mark)}/${hex(mark)}`;
 const NEW = "-m conntrack --ctstate NEW";
 /**
- * A u32 match for shoal's VNIs. The 24-bit VNI follows the IP header, 8 bytes of UDP header and 4 bytes of VXLAN flags.
+ * An iptables u32 match for VXLAN packets with one of shoal's network identifiers (VNIs). The 24-bit VNI follows the IP
+ * header, 8 bytes of UDP header and 4 bytes of VXLAN flags.
  */
 const OWN_VXLAN = `0>>22&0x3C@12>>8=${hex(MESH_VNI)}:${hex(ENCRYPTED_VNI)}`;
 
 /** Returns the name of the chain that load-balances a virtual IP. */
-function addressChain(own: string, family: Family, address: string): string {
-  return `${own}V-${addressName(family, addressDigits(family, address))}`;
+function addressChain(ownPrefix: string, family: Family, address: string): string {
+  return `${ownPrefix}V-${addressName(family, addressDigits(family, address))}`;
 }
 
 /** Returns the name of the chain that load-balances a published port. */
-function portChain(own: string, port: FilterPlan["ports"][number]): string {
-  return `${own}P-${port.protocol}-${port.publishedPort}`;
+function portChain(ownPrefix: string, port: FilterPlan["ports"][number]): string {
+  return `${ownPrefix}P-${port.protocol}-${port.publishedPort}`;
 }
 
 type VirtualIp = FilterPlan["virtualIps"][number];
@@ -116,7 +118,7 @@ type RuleContext = {
   /** The chains rendered so far, by table. Each rule-building function adds its chains here. */
   chains: Record<IptablesTable, Map<string, string[]>>;
   /** The prefix of shoal's chain names. */
-  own: string;
+  ownPrefix: string;
   /** The overlay subnets, merged into as few CIDR blocks as possible. */
   pools: string[];
   /** An interface pattern that matches the VXLAN device and, if present, the encrypted VXLAN device. */
@@ -135,26 +137,26 @@ export function renderIptables(
   const { family } = plan;
   const none = () => new Map<string, string[]>();
   const chains = { raw: none(), mangle: none(), nat: none(), filter: none() };
-  const frame: RuleContext = {
+  const context: RuleContext = {
     plan,
     features,
     chains,
-    own: chainPrefix(features.balancer),
+    ownPrefix: chainPrefix(features.balancer),
     pools: mergeBlocks(family, plan.subnets),
     mesh: plan.encryptedPort === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}+`,
   };
   // Only the IPv4 rules need to protect the VXLAN port, because nodes always exchange VXLAN packets over IPv4.
-  if (family === "ipv4") addTunnel(frame);
-  addSourceChecks(frame);
-  addIngressMarks(frame);
-  addIsolation(frame);
-  addPostrouting(frame);
-  addPublishedPorts(frame);
-  if (features.balancer === "ipvs") addIpvsMarks(frame, markOf);
-  else addVirtualIps(frame);
-  if (family === "ipv4") addDnsRedirect(frame);
-  addMasquerading(frame);
-  addRejectRules(frame);
+  if (family === "ipv4") addTunnel(context);
+  addSourceChecks(context);
+  addIngressMarks(context);
+  addIsolation(context);
+  addPostrouting(context);
+  addPublishedPorts(context);
+  if (features.balancer === "ipvs") addIpvsMarks(context, markOf);
+  else addVirtualIps(context);
+  if (family === "ipv4") addDnsRedirect(context);
+  addMasquerading(context);
+  addRejectRules(context);
   return { chains, hooks: iptablesHooks(features.balancer, family) };
 }
 
@@ -169,12 +171,14 @@ function tunnelPorts({ dataPathPort, encryptedPort }: FilterPlan): number[] {
  */
 function dropPlaintextRules(
   { encryptedPort }: FilterPlan,
-  way: "in" | "out",
+  direction: "in" | "out",
   match = "",
 ): string[] {
   return encryptedPort === undefined
     ? []
-    : [`-p udp -m udp --dport ${encryptedPort}${match} -m policy --dir ${way} --pol none -j DROP`];
+    : [
+        `-p udp -m udp --dport ${encryptedPort}${match} -m policy --dir ${direction} --pol none -j DROP`,
+      ];
 }
 
 /** Distributes per-bridge rules over up to 16 chains, by the first hex digit of the bridge name. */
@@ -198,8 +202,8 @@ function perBridge(
 }
 
 /** Accepts VXLAN packets only from peers, and exempts them from connection tracking. */
-function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void {
-  raw.set(`${own}VXLAN`, [
+function addTunnel({ plan, features, chains: { raw }, ownPrefix }: RuleContext): void {
+  raw.set(`${ownPrefix}VXLAN`, [
     // Peers behind NAT have placeholder addresses, which are valid only on the NAT tunnel's tun device. On any other
     // interface such a source address is spoofed.
     ...(plan.peers.some(({ address }) => isNatTunnelAddress(address))
@@ -207,15 +211,18 @@ function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void 
       : []),
     ...growAddressTree(
       raw,
-      `${own}VX`,
+      `${ownPrefix}VX`,
       plan.family,
-      plan.peers.map(({ address }) => ({ address, rules: [`-s ${address}/32 -g ${own}VX-OK`] })),
+      plan.peers.map(({ address }) => ({
+        address,
+        rules: [`-s ${address}/32 -g ${ownPrefix}VX-OK`],
+      })),
       "-s",
     ),
     features.hasU32 ? `-m u32 --u32 ${OWN_VXLAN} -j DROP` : "-j DROP",
   ]);
-  raw.set(`${own}VX-OK`, ["-j CT --notrack", "-j ACCEPT"]);
-  raw.set(`${own}OUT`, [
+  raw.set(`${ownPrefix}VX-OK`, ["-j CT --notrack", "-j ACCEPT"]);
+  raw.set(`${ownPrefix}OUT`, [
     ...dropPlaintextRules(plan, "out"),
     ...tunnelPorts(plan).map((port) => `-p udp -m udp --dport ${port} -j CT --notrack`),
     // Drop outgoing ICMP redirects, because they would make clients bypass the load balancer. The kernel sends them if
@@ -225,13 +232,19 @@ function addTunnel({ plan, features, chains: { raw }, own }: RuleContext): void 
 }
 
 /**
- * Adds the rules that run before conntrack. They drop packets with spoofed source addresses. They also assign each
- * connection from an external client to a conntrack zone. There is one zone for each node through which such
- * connections enter the cluster.
+ * Adds the rules that run before conntrack. They drop packets with spoofed source addresses. They also put connections
+ * from external clients into conntrack zones, one zone for each node at which such connections enter the cluster.
  */
-function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: RuleContext): void {
-  const words = syntaxOf(plan.family);
-  raw.set(`${own}ZONE`, [
+function addSourceChecks({
+  plan,
+  features,
+  chains: { raw },
+  ownPrefix,
+  pools,
+  mesh,
+}: RuleContext): void {
+  const syntax = syntaxOf(plan.family);
+  raw.set(`${ownPrefix}ZONE`, [
     ...pools.map((block) => `-s ${block} -j RETURN`),
     ...(features.hasZones
       ? markedMacs(plan.peers).map(
@@ -239,21 +252,22 @@ function addSourceChecks({ plan, features, chains: { raw }, own, pools, mesh }: 
         )
       : []),
   ]);
-  const [unsourced, ...unsourcedToo] = words.unsourced;
-  raw.set(`${own}PRE`, [
+  const [unsourced, ...unsourcedToo] = syntax.unsourced;
+  raw.set(`${ownPrefix}PRE`, [
     ...(plan.family === "ipv4"
       ? [
           ...dropPlaintextRules(plan, "in", " -m addrtype --dst-type LOCAL"),
           ...tunnelPorts(plan).map(
-            (port) => `-p udp -m udp --dport ${port} -m addrtype --dst-type LOCAL -j ${own}VXLAN`,
+            (port) =>
+              `-p udp -m udp --dport ${port} -m addrtype --dst-type LOCAL -j ${ownPrefix}VXLAN`,
           ),
         ]
       : []),
     // Return early for traffic that is not from an overlay, so that the host's own packets pass few rules.
     `! -i ${BRIDGE_PATTERN} -j RETURN`,
-    `-d ${words.loopback} -j DROP`,
-    `-i ${mesh} -g ${own}ZONE`,
-    ...perBridge(plan.networks, raw, `${own}FROM`, "-i", ({ bridge, subnet }) => [
+    `-d ${syntax.loopback} -j DROP`,
+    `-i ${mesh} -g ${ownPrefix}ZONE`,
+    ...perBridge(plan.networks, raw, `${ownPrefix}FROM`, "-i", ({ bridge, subnet }) => [
       `-i ${bridge} -s ${subnet} -j RETURN`,
       ...unsourcedToo.map((block) => `-i ${bridge} -s ${block} -j RETURN`),
       `-i ${bridge} ! -s ${unsourced} -j DROP`,
@@ -269,34 +283,34 @@ function addIngressMarks({
   plan,
   features,
   chains: { mangle },
-  own,
+  ownPrefix,
   pools,
   mesh,
 }: RuleContext): void {
   const node = hex(MARK_NODE_MASK);
-  mangle.set(`${own}NODE`, [
+  mangle.set(`${ownPrefix}NODE`, [
     ...pools.map((block) => `-s ${block} -j RETURN`),
     ...markedMacs(plan.peers).map(
       ({ mac, index }) =>
         `-m mac --mac-source ${mac} -j CONNMARK --set-xmark ${hex(nodeMark(index))}/${node}`,
     ),
   ]);
-  mangle.set(`${own}MESH`, [
-    `-m conntrack --ctdir ORIGINAL -m connmark --mark 0x0/${node} -j ${own}NODE`,
+  mangle.set(`${ownPrefix}MESH`, [
+    `-m conntrack --ctdir ORIGINAL -m connmark --mark 0x0/${node} -j ${ownPrefix}NODE`,
   ]);
-  mangle.set(`${own}PRE`, [
-    `-i ${mesh} -g ${own}MESH`,
-    // Read the node index from the connection mark only if another node forwarded the connection. Such connections have
-    // a task address as their original destination. On other connections, the same mark bits may belong to other
+  mangle.set(`${ownPrefix}PRE`, [
+    `-i ${mesh} -g ${ownPrefix}MESH`,
+    // Route a reply back by its connection mark only if another node forwarded the connection to a local task. The
+    // original destination is then an overlay address. On other connections, the same mark bits may belong to other
     // software.
     ...pools.map(
       (block) =>
-        `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${own}BACK`,
+        `-i ${BRIDGE_PATTERN} -m conntrack --ctorigdst ${block} --ctdir REPLY -m connmark ! --mark 0x0/${node} -j ${ownPrefix}BACK`,
     ),
-    ...internalGuard(plan, mangle, own),
-    ...(features.balancer === "ipvs" ? [`${NEW} -j ${own}IPVS`] : []),
+    ...internalGuard(plan, mangle, ownPrefix),
+    ...(features.balancer === "ipvs" ? [`${NEW} -j ${ownPrefix}IPVS`] : []),
   ]);
-  mangle.set(`${own}BACK`, [
+  mangle.set(`${ownPrefix}BACK`, [
     `-j CONNMARK --restore-mark --nfmask ${node} --ctmask ${node}`,
     `-j MARK --set-xmark ${masked(MARK_RETURN)}`,
     // End the chain with ACCEPT, so that later rules of other software cannot overwrite the packet mark. WireGuard, for
@@ -308,11 +322,15 @@ function addIngressMarks({
 /**
  * Blocks traffic from containers on internal networks to the host and its published ports. DNS and ping are allowed.
  */
-function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: string): string[] {
+function internalGuard(
+  plan: FilterPlan,
+  mangle: Map<string, string[]>,
+  ownPrefix: string,
+): string[] {
   const { bits, icmp } = syntaxOf(plan.family);
   const networks = plan.networks.filter(({ internal }) => internal);
   if (networks.length === 0) return [];
-  const chain = `${own}INTERNAL`;
+  const chain = `${ownPrefix}INTERNAL`;
   mangle.set(
     chain,
     perBridge(networks, mangle, chain, "-i", ({ bridge, subnet, internal }) => {
@@ -332,27 +350,27 @@ function internalGuard(plan: FilterPlan, mangle: Map<string, string[]>, own: str
 }
 
 /** Isolates networks. It permits traffic within a network, traffic to published ports, and established connections. */
-function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContext): void {
+function addIsolation({ plan, chains: { mangle }, ownPrefix, pools, mesh }: RuleContext): void {
   const { family, networks } = plan;
   const host = `/${syntaxOf(family).bits}`;
-  const permit = `${own}PERMIT`;
+  const permit = `${ownPrefix}PERMIT`;
   mangle.set(permit, [`-j MARK --set-xmark ${masked(MARK_PERMIT)}`, "-j ACCEPT"]);
   const inbound = growAddressTree(
     mangle,
-    `${own}IN`,
+    `${ownPrefix}IN`,
     family,
     plan.publishedTasks.map(({ address, protocol, port }) => ({
       address,
       rules: [`-d ${address}${host} -p ${protocol} -m ${protocol} --dport ${port} -g ${permit}`],
     })),
   );
-  mangle.set(`${own}INBOUND`, [
+  mangle.set(`${ownPrefix}INBOUND`, [
     ...inbound,
     ...mergeBlocks(family, plan.meshAddresses).map((block) => `-s ${block} -g ${permit}`),
   ]);
   // Permit connections to ports that Docker itself publishes on this host. Docker's DNAT sends them to a container on
   // another bridge. Exclude connections whose original destination is an overlay address, such as a virtual IP.
-  mangle.set(`${own}HOSTPORT`, [
+  mangle.set(`${ownPrefix}HOSTPORT`, [
     ...pools.map((block) => `-m conntrack --ctorigdst ${block} -j RETURN`),
     `-g ${permit}`,
   ]);
@@ -360,7 +378,7 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
     (flag: "-i" | "-o") =>
     ({ bridge, subnet, isOpen }: Network) =>
       isOpen ? [`${flag} ${bridge} -s ${subnet} -d ${subnet} -g ${permit}`] : [];
-  mangle.set(`${own}FORWARD`, [
+  mangle.set(`${ownPrefix}FORWARD`, [
     `! -i ${BRIDGE_PATTERN} ! -o ${BRIDGE_PATTERN} -j RETURN`,
     // Keep encrypted networks off the plaintext VXLAN device, in both directions.
     ...networks
@@ -371,9 +389,9 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
       ]),
     `-o ${mesh} -p tcp -m tcp --tcp-flags SYN,RST SYN -j TCPMSS --clamp-mss-to-pmtu`,
     `-m conntrack --ctstate RELATED,ESTABLISHED -g ${permit}`,
-    // Accept a packet to a published port without adding shoal's permit bit if other software has already marked it.
-    // That software may match on the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state
-    // instead.
+    // If other software has marked a packet to a published port, accept it without changing its mark, because that
+    // software may match on the whole mark. Such a packet lacks shoal's "permit" bit, so a rule in DOCKER-USER accepts
+    // it by its DNAT state instead.
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -m mark ! --mark 0x0 -j ACCEPT`,
     `-m connmark --mark ${masked(MARK_PUBLISHED)} -g ${permit}`,
     // Apart from the service ports permitted above, traffic from outside the overlay networks may reach only ports that
@@ -387,12 +405,12 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
           ...LINK_LOCAL_TARGETS.map((block) => `-i ${BRIDGE_PATTERN} -d ${block} -g ${permit}`),
           `-i ${BRIDGE_PATTERN} -s ${LINK_LOCAL_SOURCES} -g ${permit}`,
         ]),
-    ...perBridge(networks, mangle, `${own}SAME-I`, "-i", within("-i")),
-    ...perBridge(networks, mangle, `${own}SAME-O`, "-o", within("-o")),
-    `-i ${mesh} -o ${BRIDGE_PATTERN} -j ${own}INBOUND`,
+    ...perBridge(networks, mangle, `${ownPrefix}SAME-I`, "-i", within("-i")),
+    ...perBridge(networks, mangle, `${ownPrefix}SAME-O`, "-o", within("-o")),
+    `-i ${mesh} -o ${BRIDGE_PATTERN} -j ${ownPrefix}INBOUND`,
     `-i ${mesh} -j DROP`,
     ...networks.flatMap(({ bridge, internal }) => (internal ? [`-i ${bridge} -j DROP`] : [])),
-    `! -o ${mesh} -m conntrack --ctstate DNAT -j ${own}HOSTPORT`,
+    `! -o ${mesh} -m conntrack --ctstate DNAT -j ${ownPrefix}HOSTPORT`,
     // Drop traffic between networks. Outbound traffic is left to Docker's rules.
     `-o ${BRIDGE_PATTERN} -j DROP`,
   ]);
@@ -402,16 +420,19 @@ function addIsolation({ plan, chains: { mangle }, own, pools, mesh }: RuleContex
  * Adds the postrouting rules. They stop traffic for encrypted networks from leaving through an unencrypted interface,
  * and clear shoal's packet marks.
  */
-function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext): void {
-  const secretSubnets = plan.encryptedSubnets ?? [];
-  if (secretSubnets.length > 0) {
+function addPostrouting({ plan, features, chains: { mangle }, ownPrefix }: RuleContext): void {
+  const encryptedSubnets = plan.encryptedSubnets ?? [];
+  if (encryptedSubnets.length > 0) {
     // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
     const encrypted = plan.networks.filter((network) => network.isEncrypted);
     const devices = ["lo", ENCRYPTED_DEVICE, ...encrypted.map(({ bridge }) => bridge)];
-    mangle.set(`${own}SECRET`, [...devices.map((device) => `-o ${device} -j RETURN`), "-j DROP"]);
+    mangle.set(`${ownPrefix}SECRET`, [
+      ...devices.map((device) => `-o ${device} -j RETURN`),
+      "-j DROP",
+    ]);
   }
-  mangle.set(`${own}POST`, [
-    ...secretSubnets.map((subnet) => `-d ${subnet} -j ${own}SECRET`),
+  mangle.set(`${ownPrefix}POST`, [
+    ...encryptedSubnets.map((subnet) => `-d ${subnet} -j ${ownPrefix}SECRET`),
     ...(features.balancer === "ipvs"
       ? [`-m mark --mark ${masked(IPVS_MARK)} -j MARK --set-xmark 0x0/0xffffffff`]
       : []),
@@ -427,26 +448,31 @@ function addPostrouting({ plan, features, chains: { mangle }, own }: RuleContext
  * tasks.
  */
 function addressTree(
-  { plan, own }: RuleContext,
+  { plan, ownPrefix }: RuleContext,
   chains: Map<string, string[]>,
   rulesOf: (virtualIp: VirtualIp) => string[],
 ): string[] {
-  const live = plan.virtualIps.filter(({ targets }) => targets.length > 0);
-  const entries = live.map((one) => ({ address: one.address, rules: rulesOf(one) }));
-  return growAddressTree(chains, `${own}VIP`, plan.family, entries);
+  const withTargets = plan.virtualIps.filter(({ targets }) => targets.length > 0);
+  const entries = withTargets.map((virtualIp) => ({
+    address: virtualIp.address,
+    rules: rulesOf(virtualIp),
+  }));
+  return growAddressTree(chains, `${ownPrefix}VIP`, plan.family, entries);
 }
 
 /** Builds the tree of chains that dispatches to each published port with ready tasks. */
 function portTree(
-  { plan, own }: RuleContext,
+  { plan, ownPrefix }: RuleContext,
   chains: Map<string, string[]>,
   rulesOf: (port: Port) => string[],
 ): string[] {
   return ["tcp", "udp", "sctp"].flatMap((protocol) => {
-    const live = plan.ports.filter((port) => port.protocol === protocol && port.targets.length > 0);
-    if (live.length === 0) return [];
-    const chain = `${own}PORT-${protocol}`;
-    const entries = live.map((port) => ({ port: port.publishedPort, rules: rulesOf(port) }));
+    const withTargets = plan.ports.filter(
+      (port) => port.protocol === protocol && port.targets.length > 0,
+    );
+    if (withTargets.length === 0) return [];
+    const chain = `${ownPrefix}PORT-${protocol}`;
+    const entries = withTargets.map((port) => ({ port: port.publishedPort, rules: rulesOf(port) }));
     chains.set(chain, growPortTree(chains, chain, protocol, entries));
     return [`-p ${protocol} -j ${chain}`];
   });
@@ -457,20 +483,22 @@ function portMatch({ protocol, publishedPort }: Port): string {
 }
 
 /** Adds DNAT from published ports to tasks. With IPVS, these chains handle only loopback connections. */
-function addPublishedPorts(frame: RuleContext): void {
-  const { plan, features, chains, own } = frame;
+function addPublishedPorts(context: RuleContext): void {
+  const { plan, features, chains, ownPrefix } = context;
   /** Returns the connection mark for a connection to a published port. */
   const publishedMark = ({ isSnat }: Port) => masked(MARK_PUBLISHED | (isSnat ? MARK_SNAT : 0));
   for (const port of plan.ports) {
     if (port.targets.length === 0) continue;
-    chains.nat.set(portChain(own, port), [
+    chains.nat.set(portChain(ownPrefix, port), [
       `-j CONNMARK --set-xmark ${publishedMark(port)}`,
       ...dnatRules(plan, features, port),
     ]);
   }
   chains.nat.set(
-    `${own}PORTS`,
-    portTree(frame, chains.nat, (port) => [`${portMatch(port)} -g ${portChain(own, port)}`]),
+    `${ownPrefix}PORTS`,
+    portTree(context, chains.nat, (port) => [
+      `${portMatch(port)} -g ${portChain(ownPrefix, port)}`,
+    ]),
   );
 }
 
@@ -478,123 +506,132 @@ function addPublishedPorts(frame: RuleContext): void {
  * Returns the rules that send traffic for the host's own addresses to the published-ports chain. Overlay addresses are
  * excluded, because the host's only overlay addresses are the bridge gateways, which serve DNS.
  */
-function toPorts({ own, pools }: RuleContext): string[] {
+function toPorts({ ownPrefix, pools }: RuleContext): string[] {
   return [
     ...pools.map((block) => `-d ${block} -j RETURN`),
-    `-m addrtype --dst-type LOCAL -j ${own}PORTS`,
+    `-m addrtype --dst-type LOCAL -j ${ownPrefix}PORTS`,
   ];
 }
 
 /** Adds DNAT from virtual IPs to tasks. */
-function addVirtualIps(frame: RuleContext): void {
-  const { plan, features, own, mesh } = frame;
-  const { nat } = frame.chains;
+function addVirtualIps(context: RuleContext): void {
+  const { plan, features, ownPrefix, mesh } = context;
+  const { nat } = context.chains;
   const { family } = plan;
-  const words = syntaxOf(family);
+  const syntax = syntaxOf(family);
   for (const { address, targets, hasAffinity } of plan.virtualIps) {
     if (targets.length === 0) continue;
     nat.set(
-      addressChain(own, family, address),
+      addressChain(ownPrefix, family, address),
       dnatRules(plan, features, { targets, hasAffinity }),
     );
   }
   nat.set(
-    `${own}VIPS`,
-    addressTree(frame, nat, ({ address }) => [
-      `-d ${address}/${words.bits} -g ${addressChain(own, family, address)}`,
+    `${ownPrefix}VIPS`,
+    addressTree(context, nat, ({ address }) => [
+      `-d ${address}/${syntax.bits} -g ${addressChain(ownPrefix, family, address)}`,
     ]),
   );
-  nat.set(`${own}PRE`, [
+  nat.set(`${ownPrefix}PRE`, [
     // The sending node has already applied DNAT to packets that arrive through the tunnel.
     `-i ${mesh} -j RETURN`,
-    `-i ${BRIDGE_PATTERN} -j ${own}VIPS`,
-    ...toPorts(frame),
+    `-i ${BRIDGE_PATTERN} -j ${ownPrefix}VIPS`,
+    ...toPorts(context),
   ]);
   // Do not apply DNAT to connections to ::1, so that they are refused immediately. With DNAT they would hang, because
   // the kernel drops replies to ::1 that arrive from another interface.
-  const notLoopback = family === "ipv4" ? [] : [`-d ${words.loopback} -j RETURN`];
-  nat.set(`${own}OUT`, [...notLoopback, `-j ${own}VIPS`, ...toPorts(frame)]);
+  const notLoopback = family === "ipv4" ? [] : [`-d ${syntax.loopback} -j RETURN`];
+  nat.set(`${ownPrefix}OUT`, [...notLoopback, `-j ${ownPrefix}VIPS`, ...toPorts(context)]);
 }
 
 /** Marks new connections to virtual IPs and published ports for IPVS. */
 function addIpvsMarks(
-  frame: RuleContext,
+  context: RuleContext,
   markOf: (virtualIp: VirtualIp) => number | undefined,
 ): void {
-  const { plan, own } = frame;
-  const { mangle, nat } = frame.chains;
+  const { plan, ownPrefix } = context;
+  const { mangle, nat } = context.chains;
   const isIpv4 = plan.family === "ipv4";
-  const words = syntaxOf(plan.family);
+  const syntax = syntaxOf(plan.family);
   const mark = (value: number) => `-j MARK --set-xmark ${hex(value)}/0xffffffff`;
   mangle.set(
-    `${own}VIPS`,
-    addressTree(frame, mangle, (virtualIp) => {
+    `${ownPrefix}VIPS`,
+    addressTree(context, mangle, (virtualIp) => {
       const value = markOf(virtualIp);
-      return value === undefined ? [] : [`-d ${virtualIp.address}/${words.bits} ${mark(value)}`];
+      return value === undefined ? [] : [`-d ${virtualIp.address}/${syntax.bits} ${mark(value)}`];
     }),
   );
   mangle.set(
-    `${own}PORTS`,
-    portTree(frame, mangle, (port) => [
+    `${ownPrefix}PORTS`,
+    portTree(context, mangle, (port) => [
       ...(port.isSnat ? [`${portMatch(port)} -j CONNMARK --set-xmark ${masked(MARK_SNAT)}`] : []),
       `${portMatch(port)} ${mark(ipvsPortMark(port))}`,
     ]),
   );
   const choose = [
-    ...toPorts(frame),
+    ...toPorts(context),
     `-m mark --mark ${masked(IPVS_MARK | IPVS_MARK_PORT)} -j CONNMARK --set-xmark ${masked(MARK_PUBLISHED)}`,
   ];
   // IPVS traffic bypasses the FORWARD chain, so network isolation is enforced here.
-  mangle.set(`${own}IPVS`, [
-    // Skip connections to ::1. The host's own loopback connections also pass through this chain, and must not be
-    // load-balanced to other nodes.
-    ...(isIpv4 ? [] : [`-d ${words.loopback} -j RETURN`]),
-    ...perBridge(plan.networks, mangle, `${own}FROM`, "-i", ({ bridge, subnet }) => [
-      `-i ${bridge} -d ${subnet} -j ${own}VIPS`,
+  mangle.set(`${ownPrefix}IPVS`, [
+    // Do not load-balance connections to ::1. The host's loopback connections also pass through this chain, and must
+    // not be sent to other nodes.
+    ...(isIpv4 ? [] : [`-d ${syntax.loopback} -j RETURN`]),
+    ...perBridge(plan.networks, mangle, `${ownPrefix}FROM`, "-i", ({ bridge, subnet }) => [
+      `-i ${bridge} -d ${subnet} -j ${ownPrefix}VIPS`,
     ]),
     ...choose,
   ]);
-  mangle.set(`${own}HOST`, [`-j ${own}VIPS`, ...choose]);
-  mangle.set(`${own}OUT`, [`-d ${words.loopback} -j RETURN`, `${NEW} -j ${own}HOST`]);
+  mangle.set(`${ownPrefix}HOST`, [`-j ${ownPrefix}VIPS`, ...choose]);
+  mangle.set(`${ownPrefix}OUT`, [`-d ${syntax.loopback} -j RETURN`, `${NEW} -j ${ownPrefix}HOST`]);
   // Only IPv4 loopback connections get DNAT. Connections to ::1 would hang, because the kernel drops replies to ::1
   // that arrive from another interface.
-  nat.set(`${own}OUT`, isIpv4 ? [`-d ${words.loopback} -j ${own}PORTS`] : []);
+  nat.set(`${ownPrefix}OUT`, isIpv4 ? [`-d ${syntax.loopback} -j ${ownPrefix}PORTS`] : []);
 }
 
 /**
  * Redirects port 53 of the overlay gateway addresses to the node's DNS server. These rules come first, so that a
  * service that publishes port 53 does not receive the queries.
  */
-function addDnsRedirect({ plan, chains: { nat }, own, mesh }: RuleContext): void {
+function addDnsRedirect({ plan, chains: { nat }, ownPrefix, mesh }: RuleContext): void {
   const protocols = ["udp", "tcp"];
   nat.set(
-    `${own}DNS-TO`,
+    `${ownPrefix}DNS-TO`,
     protocols.map((protocol) => `-p ${protocol} -j DNAT --to-destination :${DNS_SERVER_PORT}`),
   );
   const gateways = plan.gateways.map((address) => ({
     address,
-    rules: [`-d ${address}/32 -g ${own}DNS-TO`],
+    rules: [`-d ${address}/32 -g ${ownPrefix}DNS-TO`],
   }));
-  nat.set(`${own}DNS`, growAddressTree(nat, `${own}GW`, plan.family, gateways));
+  nat.set(`${ownPrefix}DNS`, growAddressTree(nat, `${ownPrefix}GW`, plan.family, gateways));
   const queries = (match: string) =>
-    protocols.map((protocol) => `${match}-p ${protocol} -m ${protocol} --dport 53 -j ${own}DNS`);
-  nat.set(`${own}PRE`, [...queries(`! -i ${mesh} `), ...(nat.get(`${own}PRE`) ?? [])]);
-  nat.set(`${own}OUT`, [...queries(""), ...(nat.get(`${own}OUT`) ?? [])]);
+    protocols.map(
+      (protocol) => `${match}-p ${protocol} -m ${protocol} --dport 53 -j ${ownPrefix}DNS`,
+    );
+  nat.set(`${ownPrefix}PRE`, [...queries(`! -i ${mesh} `), ...(nat.get(`${ownPrefix}PRE`) ?? [])]);
+  nat.set(`${ownPrefix}OUT`, [...queries(""), ...(nat.get(`${ownPrefix}OUT`) ?? [])]);
 }
 
 /** Masquerades connections whose replies would otherwise not return through this node's conntrack. */
-function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: RuleContext): void {
+function addMasquerading({
+  plan,
+  features,
+  chains: { nat },
+  ownPrefix,
+  pools,
+  mesh,
+}: RuleContext): void {
   const { family } = plan;
-  const words = syntaxOf(family);
-  const host = `/${words.bits}`;
-  nat.set(`${own}SELF`, [
+  const syntax = syntaxOf(family);
+  const host = `/${syntax.bits}`;
+  nat.set(`${ownPrefix}SELF`, [
     ...(plan.isBeyondMarks ? [`-o ${mesh} -j MASQUERADE`] : []),
     `-m connmark --mark ${masked(MARK_SNAT)} -j MASQUERADE`,
     ...pools.map((block) => `-s ${block} -j MASQUERADE`),
-    `-s ${words.loopback} -j MASQUERADE`,
+    `-s ${syntax.loopback} -j MASQUERADE`,
     ...growAddressTree(
       nat,
-      `${own}LOOP`,
+      `${ownPrefix}LOOP`,
       family,
       plan.selfLoops.map(({ node: from, task }) => ({
         address: task,
@@ -603,10 +640,10 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
     ),
   ]);
   nat.set(
-    `${own}HAIRPIN`,
+    `${ownPrefix}HAIRPIN`,
     growAddressTree(
       nat,
-      `${own}HP`,
+      `${ownPrefix}HP`,
       family,
       plan.localAddresses.map((address) => ({
         address,
@@ -615,9 +652,9 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
     ),
   );
   const state = features.balancer === "ipvs" ? "NEW" : "DNAT";
-  nat.set(`${own}POST`, [
-    `-o ${BRIDGE_PATTERN} -j ${own}HAIRPIN`,
-    `-m connmark --mark ${masked(MARK_PUBLISHED)} -j ${own}SELF`,
+  nat.set(`${ownPrefix}POST`, [
+    `-o ${BRIDGE_PATTERN} -j ${ownPrefix}HAIRPIN`,
+    `-m connmark --mark ${masked(MARK_PUBLISHED)} -j ${ownPrefix}SELF`,
     // Without br_netfilter, replies from a task on the same bridge would bypass conntrack and keep the task's address
     // instead of the virtual IP. Masquerading forces them back through the host.
     ...(plan.hasBrNetfilter
@@ -633,20 +670,20 @@ function addMasquerading({ plan, features, chains: { nat }, own, pools, mesh }: 
 }
 
 /** Rejects connections to virtual IPs that have no ready task. */
-function addRejectRules({ plan, chains: { filter }, own }: RuleContext): void {
-  const words = syntaxOf(plan.family);
-  const dead = plan.virtualIps.filter(({ targets }) => targets.length === 0);
+function addRejectRules({ plan, chains: { filter }, ownPrefix }: RuleContext): void {
+  const syntax = syntaxOf(plan.family);
+  const withoutTargets = plan.virtualIps.filter(({ targets }) => targets.length === 0);
   filter.set(
-    `${own}REFUSE`,
+    `${ownPrefix}REFUSE`,
     growAddressTree(
       filter,
-      `${own}DEAD`,
+      `${ownPrefix}DEAD`,
       plan.family,
-      dead.map(({ address }) => ({
+      withoutTargets.map(({ address }) => ({
         address,
         rules: [
-          `-d ${address}/${words.bits} -p tcp -j REJECT --reject-with tcp-reset`,
-          `-d ${address}/${words.bits} -j REJECT --reject-with ${words.iptables.reject}`,
+          `-d ${address}/${syntax.bits} -p tcp -j REJECT --reject-with tcp-reset`,
+          `-d ${address}/${syntax.bits} -j REJECT --reject-with ${syntax.iptables.reject}`,
         ],
       })),
     ),
@@ -664,19 +701,19 @@ export function iptablesHooks(
   family: Family,
 ): IptablesHook[] {
   const isIpvs = balancer === "ipvs";
-  const own = chainPrefix(balancer);
-  const refuse = `${NEW} -j ${own}REFUSE`;
+  const ownPrefix = chainPrefix(balancer);
+  const refuse = `${NEW} -j ${ownPrefix}REFUSE`;
   const hook = (table: IptablesTable, chain: string, rule: string) => ({ table, chain, rule });
   return [
-    hook("raw", "PREROUTING", `-j ${own}PRE`),
-    ...(family === "ipv4" ? [hook("raw", "OUTPUT", `-j ${own}OUT`)] : []),
-    hook("mangle", "PREROUTING", `-j ${own}PRE`),
-    hook("mangle", "FORWARD", `-j ${own}FORWARD`),
-    hook("mangle", "POSTROUTING", `-j ${own}POST`),
-    ...(isIpvs ? [hook("mangle", "OUTPUT", `-j ${own}OUT`)] : []),
-    ...(isIpvs && family !== "ipv4" ? [] : [hook("nat", "PREROUTING", `-j ${own}PRE`)]),
-    hook("nat", "OUTPUT", `-j ${own}OUT`),
-    hook("nat", "POSTROUTING", `-j ${own}POST`),
+    hook("raw", "PREROUTING", `-j ${ownPrefix}PRE`),
+    ...(family === "ipv4" ? [hook("raw", "OUTPUT", `-j ${ownPrefix}OUT`)] : []),
+    hook("mangle", "PREROUTING", `-j ${ownPrefix}PRE`),
+    hook("mangle", "FORWARD", `-j ${ownPrefix}FORWARD`),
+    hook("mangle", "POSTROUTING", `-j ${ownPrefix}POST`),
+    ...(isIpvs ? [hook("mangle", "OUTPUT", `-j ${ownPrefix}OUT`)] : []),
+    ...(isIpvs && family !== "ipv4" ? [] : [hook("nat", "PREROUTING", `-j ${ownPrefix}PRE`)]),
+    hook("nat", "OUTPUT", `-j ${ownPrefix}OUT`),
+    hook("nat", "POSTROUTING", `-j ${ownPrefix}POST`),
     hook("filter", USER_CHAIN, refuse),
     hook("filter", "OUTPUT", refuse),
     ...(isIpvs ? [hook("filter", "INPUT", refuse)] : []),
@@ -687,9 +724,9 @@ export function iptablesHooks(
  * Returns only the chains that load-balance a single virtual IP or published port. When a service's tasks change, these
  * are the only chains that change.
  */
-export function leafChains(rules: IptablesRules, own: string): IptablesRules {
+export function leafChains(rules: IptablesRules, ownPrefix: string): IptablesRules {
   const nat = [...rules.chains.nat].filter(
-    ([name]) => name.startsWith(`${own}V-`) || name.startsWith(`${own}P-`),
+    ([name]) => name.startsWith(`${ownPrefix}V-`) || name.startsWith(`${ownPrefix}P-`),
   );
   const none = () => new Map<string, string[]>();
   return {
@@ -699,13 +736,16 @@ export function leafChains(rules: IptablesRules, own: string): IptablesRules {
 }
 
 /**
- * Describes where the connection counters are in the nat table. `roots` are the chains that dispatch virtual IPs and
- * published ports. `isLeaf` recognizes the per-service load-balancing chains.
+ * Describes where the connection counters are in the nat table. `roots` are the top chains for virtual IPs and
+ * published ports. `isLeaf` reports whether a chain is the load-balancing chain of a single service.
  */
-export function countingTrees(own: string): { roots: string[]; isLeaf(chain: string): boolean } {
+export function countingTrees(ownPrefix: string): {
+  roots: string[];
+  isLeaf(chain: string): boolean;
+} {
   return {
-    roots: [`${own}VIPS`, `${own}PORTS`],
-    isLeaf: (chain) => chain.startsWith(`${own}V-`) || chain.startsWith(`${own}P-`),
+    roots: [`${ownPrefix}VIPS`, `${ownPrefix}PORTS`],
+    isLeaf: (chain) => chain.startsWith(`${ownPrefix}V-`) || chain.startsWith(`${ownPrefix}P-`),
   };
 }
 
@@ -713,10 +753,10 @@ export function countingTrees(own: string): { roots: string[]; isLeaf(chain: str
  * Returns the number of new connections per load-balancing chain, parsed from `iptables-save -c -t nat` output. The
  * counts are read from the rules that jump to those chains.
  */
-export function connectionCounts(saved: string, own: string): Map<string, number> {
+export function connectionCounts(saved: string, ownPrefix: string): Map<string, number> {
   const counts = new Map<string, number>();
   // For example: [12:720] -A SH-VIP.a650000.16 -d 10.101.0.2/32 -g SH-V-a650002
-  const leaf = new RegExp(`^\\[(\\d+):\\d+\\] -A ${own}\\S+ .*-g (${own}[VP]-\\S+)$`);
+  const leaf = new RegExp(`^\\[(\\d+):\\d+\\] -A ${ownPrefix}\\S+ .*-g (${ownPrefix}[VP]-\\S+)$`);
   for (const line of saved.split("\n")) {
     const [, packets, chain] = leaf.exec(line) ?? [];
     if (chain !== undefined) counts.set(chain, (counts.get(chain) ?? 0) + Number(packets));
@@ -729,12 +769,13 @@ export function countsByFrontend(
   plan: FilterPlan,
   counts: ReadonlyMap<string, number>,
 ): { byAddress: Map<string, number>; byPort: Map<string, number> } {
-  const own = chainPrefix("nat");
+  const ownPrefix = chainPrefix("nat");
   const byAddress = plan.virtualIps.map(
-    ({ address }) => [address, counts.get(addressChain(own, plan.family, address)) ?? 0] as const,
+    ({ address }) =>
+      [address, counts.get(addressChain(ownPrefix, plan.family, address)) ?? 0] as const,
   );
   const byPort = plan.ports.map(
-    (port) => [portFrontend(port), counts.get(portChain(own, port)) ?? 0] as const,
+    (port) => [portFrontend(port), counts.get(portChain(ownPrefix, port)) ?? 0] as const,
   );
   return { byAddress: new Map(byAddress), byPort: new Map(byPort) };
 }
@@ -756,26 +797,28 @@ export function iptablesChangeText(
 ): string {
   const lines: string[] = [];
   for (const table of IPTABLES_TABLES) {
-    const wanted = after.chains[table];
+    const desired = after.chains[table];
     const old = "hooks" in before ? before.chains[table] : undefined;
     const names = "hooks" in before ? [...before.chains[table].keys()] : [...before[table]];
-    const changed = [...wanted].filter(([name, rules]) => !isSameText(old?.get(name), rules));
-    const gone = names.filter((name) => !wanted.has(name));
-    if (changed.length + gone.length === 0) continue;
+    const changed = [...desired].filter(([name, rules]) => !isSameText(old?.get(name), rules));
+    const removed = names.filter((name) => !desired.has(name));
+    if (changed.length + removed.length === 0) continue;
     lines.push(`*${table}`);
     for (const [name] of changed) lines.push(`:${name} - [0:0]`);
     for (const [name, rules] of changed) {
       for (const rule of rules) lines.push(`-A ${name} ${rule}`);
     }
-    for (const name of gone) lines.push(`-F ${name}`);
-    for (const name of gone) lines.push(`-X ${name}`);
+    for (const name of removed) lines.push(`-F ${name}`);
+    for (const name of removed) lines.push(`-X ${name}`);
     lines.push("COMMIT");
   }
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }
 
 function isSameText(a: string[] | undefined, b: string[]): boolean {
-  return a !== undefined && a.length === b.length && a.every((rule, place) => rule === b[place]);
+  return (
+    a !== undefined && a.length === b.length && a.every((rule, position) => rule === b[position])
+  );
 }
 
 /** Extracts shoal's chain declarations (without counters) and their rules from `iptables-save` output. */
@@ -817,16 +860,16 @@ export function hookChangeText(hooks: readonly IptablesHook[], saved: string): s
   for (const { table, chain, rule } of hooks) {
     const listed = tableOf(saved, table);
     const prefix = `-A ${chain} `;
-    const places = listed
+    const positions = listed
       .filter((line) => line.startsWith(prefix))
-      .flatMap((line, place) => (line.slice(prefix.length).trim() === rule ? [place] : []));
-    if (places.length === 1 && places[0] === 0) continue;
+      .flatMap((line, position) => (line.slice(prefix.length).trim() === rule ? [position] : []));
+    if (positions.length === 1 && positions[0] === 0) continue;
     lines.push(`*${table}`);
     // Create DOCKER-USER if Docker has not created it yet. firewall.ts adds the jump from FORWARD to it.
     const isMissing = !listed.some((line) => line.startsWith(`:${chain} `));
     // Use -N: a ":chain" declaration would flush the chain if it has been created since the listing.
     if (chain === USER_CHAIN && isMissing) lines.push(`-N ${chain}`);
-    lines.push(...places.map(() => `-D ${chain} ${rule}`), `-I ${chain} 1 ${rule}`, "COMMIT");
+    lines.push(...positions.map(() => `-D ${chain} ${rule}`), `-I ${chain} 1 ${rule}`, "COMMIT");
   }
   return lines.length === 0 ? "" : `${lines.join("\n")}\n`;
 }
@@ -837,12 +880,14 @@ export function countHooks(text: string): number {
 }
 
 /** Returns the `iptables-restore --noflush` input that removes all jumps from other chains into shoal's chains. */
-export function hookRemovalText(saved: string, own: string): string {
+export function hookRemovalText(saved: string, ownPrefix: string): string {
   const lines: string[] = [];
   for (const table of IPTABLES_TABLES) {
     const jumps = tableOf(saved, table).filter(
       (line) =>
-        line.startsWith("-A ") && !line.startsWith(`-A ${own}`) && line.includes(` -j ${own}`),
+        line.startsWith("-A ") &&
+        !line.startsWith(`-A ${ownPrefix}`) &&
+        line.includes(` -j ${ownPrefix}`),
     );
     if (jumps.length === 0) continue;
     lines.push(`*${table}`, ...jumps.map((line) => line.replace("-A ", "-D ").trim()), "COMMIT");

@@ -10,42 +10,45 @@ const AFFINITY_SEED_WITHIN = "0x6c6d6573";
 /** The maximum number of buckets in one `cluster` match. Source: linux/netfilter/xt_cluster.h. */
 const CLUSTER_MAX = 32;
 /**
- * Used if the kernel lacks xt_cluster. The low bits of the client address then select the task, and each task gets at
- * least this many of the possible values.
+ * The minimum number of address buckets per task for client affinity if the kernel lacks xt_cluster. In that case, the
+ * low bits of the client's address select the bucket.
  */
 const LOW_VALUES_PER_TARGET = 4;
 const LOW_BITS_MAX = 10;
 
 /**
- * Implements client affinity by dividing all client addresses among the target tasks. Returns a list of iptables
- * matches for each task. Each match becomes one rule. The caller makes the last rule unconditional, to catch packets
- * without a conntrack entry.
+ * Implements client affinity by dividing all client addresses among `count` tasks. Returns a list of iptables matches
+ * for each task, and each match becomes one rule. The caller makes the last rule unconditional, to catch packets that
+ * have no conntrack entry.
  */
 function affinityMatches(family: Family, count: number, hasCluster: boolean): string[][] {
-  const places = Array.from({ length: count }, (_, place) => place);
-  const one = (total: number, place: number, seed: string) =>
-    `-m cluster --cluster-total-nodes ${total} --cluster-local-nodemask 0x${((1 << place) >>> 0).toString(16)} --cluster-hash-seed ${seed} `;
+  const indexes = Array.from({ length: count }, (_, index) => index);
+  const clusterMatch = (total: number, index: number, seed: string) =>
+    `-m cluster --cluster-total-nodes ${total} --cluster-local-nodemask 0x${((1 << index) >>> 0).toString(16)} --cluster-hash-seed ${seed} `;
   if (hasCluster && count <= CLUSTER_MAX) {
-    return places.map((place) => [one(count, place, AFFINITY_SEED)]);
+    return indexes.map((index) => [clusterMatch(count, index, AFFINITY_SEED)]);
   }
   if (hasCluster && count <= CLUSTER_MAX ** 2) {
     // One `cluster` match has too few buckets, so use two. The first hash selects one of several groups of nearly equal
     // size, and the second selects a target within that group.
     const groups = Math.ceil(count / CLUSTER_MAX);
     const sizeOf = (group: number) => Math.floor((count + groups - 1 - group) / groups);
-    return places.map((place) => {
-      const group = place % groups;
-      const within = Math.floor(place / groups);
-      return [one(groups, group, AFFINITY_SEED) + one(sizeOf(group), within, AFFINITY_SEED_WITHIN)];
+    return indexes.map((index) => {
+      const group = index % groups;
+      const within = Math.floor(index / groups);
+      return [
+        clusterMatch(groups, group, AFFINITY_SEED) +
+          clusterMatch(sizeOf(group), within, AFFINITY_SEED_WITHIN),
+      ];
     });
   }
   const bits = Math.min(LOW_BITS_MAX, Math.ceil(Math.log2(count * LOW_VALUES_PER_TARGET)));
   const mask = (2 ** bits - 1).toString(16);
   const text = (value: string) =>
     formatDigits(family, value.padStart(syntaxOf(family).bits / 4, "0"));
-  return places.map((place) => {
+  return indexes.map((index) => {
     const matches: string[] = [];
-    for (let value = place; value < 2 ** bits; value += count) {
+    for (let value = index; value < 2 ** bits; value += count) {
       matches.push(`-s ${text(value.toString(16))}/${text(mask)} `);
     }
     return matches;
@@ -68,24 +71,24 @@ export function dnatRules(
     if (targetPort === undefined) return address;
     return plan.family === "ipv6" ? `[${address}]:${targetPort}` : `${address}:${targetPort}`;
   };
-  const rule = (share: string, target: string) =>
-    `${match}${share}-j DNAT --to-destination ${destination(target)}`;
+  const rule = (selector: string, target: string) =>
+    `${match}${selector}-j DNAT --to-destination ${destination(target)}`;
   if (entry.hasAffinity && targets.length > 1) {
-    const shares = affinityMatches(plan.family, targets.length, features.hasCluster);
-    return targets.flatMap((target, place) =>
-      place === targets.length - 1
+    const selectors = affinityMatches(plan.family, targets.length, features.hasCluster);
+    return targets.flatMap((target, index) =>
+      index === targets.length - 1
         ? [rule("", target)]
-        : (shares[place] ?? []).map((share) => rule(share, target)),
+        : (selectors[index] ?? []).map((selector) => rule(selector, target)),
     );
   }
-  return targets.map((target, place) => {
-    const left = targets.length - place;
-    const share =
-      left === 1
+  return targets.map((target, index) => {
+    const remaining = targets.length - index;
+    const selector =
+      remaining === 1
         ? ""
         : plan.balance === "increment"
-          ? `-m statistic --mode nth --every ${left} --packet 0 `
-          : `-m statistic --mode random --probability ${(Math.round(2 ** 31 / left) / 2 ** 31).toFixed(11)} `;
-    return rule(share, target);
+          ? `-m statistic --mode nth --every ${remaining} --packet 0 `
+          : `-m statistic --mode random --probability ${(Math.round(2 ** 31 / remaining) / 2 ** 31).toFixed(11)} `;
+    return rule(selector, target);
   });
 }

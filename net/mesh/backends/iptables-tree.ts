@@ -7,12 +7,12 @@ import { addressDigits, formatDigits, syntaxOf } from "../plan/family.ts";
 import type { Family } from "../plan/plan.ts";
 
 /** A chain with more entries than this is split into child chains. */
-const BRANCH = 16;
+const ENTRIES_PER_CHAIN_MAX = 16;
 
 /** A key (an address or port, in hex) and the rules that apply to it. All keys in a tree have the same length. */
 type TreeEntry = { digits: string; rules: string[] };
 type TreeKind = {
-  /** The prefix length, in hex digits, on which each level branches. */
+  /** For each level of the tree, how many leading hex digits of the key it matches. */
   levels: readonly number[];
   /** True to skip a tree level if all entries have the same prefix at that level. */
   isAdaptive: boolean;
@@ -38,7 +38,7 @@ function addressKind(family: Family, flag: "-d" | "-s"): TreeKind {
   return {
     isAdaptive: family === "ipv6",
     levels:
-      family === "ipv4" ? [4, 5, 6, 7] : Array.from({ length: count - 1 }, (_, place) => place + 1),
+      family === "ipv4" ? [4, 5, 6, 7] : Array.from({ length: count - 1 }, (_, index) => index + 1),
     name: (prefix) => `${addressName(family, prefix.padEnd(count, "0"))}.${prefix.length * 4}`,
     match: (prefix) => `${flag} ${formatDigits(family, prefix)}/${prefix.length * 4}`,
   };
@@ -60,7 +60,7 @@ function firstPort(prefix: string): number {
  * Builds a tree of iptables chains that routes each packet to the rules of its matching entry. Returns the rules of the
  * `root` chain, and adds the child chains to `chains`.
  */
-function growTree(
+function buildTree(
   chains: Map<string, string[]>,
   root: string,
   kind: TreeKind,
@@ -68,7 +68,7 @@ function growTree(
   level = 0,
 ): string[] {
   const length = kind.levels[level];
-  if (entries.length <= BRANCH || length === undefined) {
+  if (entries.length <= ENTRIES_PER_CHAIN_MAX || length === undefined) {
     return entries.flatMap((entry) => entry.rules);
   }
   const groups = new Map<string, TreeEntry[]>();
@@ -78,10 +78,11 @@ function growTree(
     if (group) group.push(entry);
     else groups.set(prefix, [entry]);
   }
-  if (groups.size === 1 && kind.isAdaptive) return growTree(chains, root, kind, entries, level + 1);
+  if (groups.size === 1 && kind.isAdaptive)
+    return buildTree(chains, root, kind, entries, level + 1);
   return [...groups].map(([prefix, group]) => {
     const chain = `${root}.${kind.name(prefix)}`;
-    chains.set(chain, growTree(chains, root, kind, group, level + 1));
+    chains.set(chain, buildTree(chains, root, kind, group, level + 1));
     return `${kind.match(prefix)} -j ${chain}`;
   });
 }
@@ -98,8 +99,8 @@ function addressEntries(
   const joined = new Map<string, string[]>();
   for (const { address, rules } of entries) {
     const digits = addressDigits(family, address);
-    const known = joined.get(digits);
-    if (known) known.push(...rules);
+    const existing = joined.get(digits);
+    if (existing) existing.push(...rules);
     else joined.set(digits, [...rules]);
   }
   return [...joined].map(([digits, rules]) => ({ digits, rules })).sort(byDigits);
@@ -116,7 +117,7 @@ export function growAddressTree(
   entries: readonly { address: string; rules: string[] }[],
   flag: "-d" | "-s" = "-d",
 ): string[] {
-  return growTree(chains, root, addressKind(family, flag), addressEntries(family, entries));
+  return buildTree(chains, root, addressKind(family, flag), addressEntries(family, entries));
 }
 
 /**
@@ -132,5 +133,5 @@ export function growPortTree(
   const entries = ports
     .map(({ port, rules }) => ({ digits: port.toString(16).padStart(4, "0"), rules }))
     .sort(byDigits);
-  return growTree(chains, root, portKind(protocol), entries);
+  return buildTree(chains, root, portKind(protocol), entries);
 }

@@ -6,11 +6,11 @@
  * - An update writes only the chains that changed, without listing the table. The legacy variant still sends the whole
  *   table to the kernel.
  * - If the kernel's state is unknown, as after a failure, the next update lists shoal's chains, rewrites them and
- *   deletes the unused ones. No chain is ever missing in between.
+ *   deletes the unused ones. No needed chain is missing at any moment.
  * - Each table is one transaction, in the order raw, mangle, nat, filter. A jump is added after its chain is complete.
  *
- * Outside changes to the rules are detected with `iptables-save`, which may take at most 1% of the time. Between those
- * runs, a quick check of one small chain detects `iptables -t nat -F`.
+ * Changes by other software are detected with `iptables-save`. That command is slow, so it is run for at most 1% of the
+ * time. In between, a quick check of one small chain detects `iptables -t nat -F`.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -50,7 +50,7 @@ import { changedParts, membershipOf } from "../plan/change.ts";
  * After a full comparison of the iptables rules, the next one waits this many times as long as the comparison took.
  * Full comparisons therefore use at most 1% of the time.
  */
-const FULL_CHECK_SHARE = 100;
+const FULL_CHECK_COST_FACTOR = 100;
 /** How long iptables waits for the xtables lock, in seconds. */
 const LOCK_WAIT_S = "10";
 const PROBE_PREFIX = "SHPROBE-";
@@ -70,8 +70,8 @@ export type IptablesFilter = {
    */
   apply(plan: FilterPlan, markOf?: MarkOf): Promise<void>;
   /**
-   * Restores chains and jumps that other software changed, and returns the number of repairs. Rewriting all chains
-   * counts as one repair, and each restored jump as another.
+   * Restores chains and jumps that other software changed, and returns the number of repairs. Rewriting the chains
+   * counts as one repair in total. Each restored jump counts as one more.
    */
   repair(): Promise<number>;
   /** Reports whether shoal's chains exist, including chains from an earlier run. */
@@ -94,14 +94,14 @@ export function iptablesFilter(
 ): IptablesFilter {
   const { tool } = syntaxOf(family).iptables;
   const prefix = chainPrefix(balancer);
-  const smallChain = `${prefix}POST`;
-  /** A rule that `smallChain` always contains. If it is missing, the nat table has been flushed. */
-  const smallRule = `-j ${prefix}HAIRPIN`;
+  const sentinelChain = `${prefix}POST`;
+  /** A rule that `sentinelChain` always contains. If it is missing, the nat table has been flushed. */
+  const sentinelRule = `-j ${prefix}HAIRPIN`;
   let applied: Programmed | undefined;
   let digest: string | undefined;
   let fullCheckDueMs = 0;
 
-  const must = async (argv: string[], stdin?: string) => {
+  const runOrThrow = async (argv: string[], stdin?: string) => {
     const result = await run(argv, stdin);
     if (result.code === 0) return result.stdout;
     applied = undefined;
@@ -110,8 +110,9 @@ export function iptablesFilter(
       `Failed to update ${tool} rules with "${argv.slice(0, 6).join(" ")}": ${errorSummary(result)}`,
     );
   };
-  const restore = (text: string) => must([`${tool}-restore`, "-w", LOCK_WAIT_S, "--noflush"], text);
-  const save = () => must([`${tool}-save`]);
+  const restore = (text: string) =>
+    runOrThrow([`${tool}-restore`, "-w", LOCK_WAIT_S, "--noflush"], text);
+  const save = () => runOrThrow([`${tool}-save`]);
   const render = (plan: FilterPlan, marks: MarkOf | undefined) =>
     renderIptables(plan, { balancer, ...kernel() }, marks);
   const digestOf = (output: string) =>
@@ -162,27 +163,27 @@ export function iptablesFilter(
       }
     },
     repair: async () => {
-      const known = applied;
-      if (!known) return 0;
-      const small = await run([tool, "-w", LOCK_WAIT_S, "-t", "nat", "-S", smallChain]);
-      const isThere = small.code === 0 && small.stdout.includes(smallRule);
-      if (isThere && digest !== undefined && performance.now() < fullCheckDueMs) return 0;
+      const current = applied;
+      if (!current) return 0;
+      const sentinel = await run([tool, "-w", LOCK_WAIT_S, "-t", "nat", "-S", sentinelChain]);
+      const hasSentinel = sentinel.code === 0 && sentinel.stdout.includes(sentinelRule);
+      if (hasSentinel && digest !== undefined && performance.now() < fullCheckDueMs) return 0;
       const startMs = performance.now();
       const output = await save();
       const costMs = performance.now() - startMs;
-      fullCheckDueMs = performance.now() + costMs * FULL_CHECK_SHARE;
-      const found = digestOf(output);
-      if (!isThere || (digest !== undefined && digest !== found)) {
-        return 1 + (await replace(known));
+      fullCheckDueMs = performance.now() + costMs * FULL_CHECK_COST_FACTOR;
+      const actual = digestOf(output);
+      if (!hasSentinel || (digest !== undefined && digest !== actual)) {
+        return 1 + (await replace(current));
       }
-      digest = found;
+      digest = actual;
       const hookText = hookChangeText(iptablesHooks(balancer, family), output);
       if (hookText !== "") await restore(hookText);
       return countHooks(hookText);
     },
     isPresent: async () => {
-      const found = await run([tool, "-w", LOCK_WAIT_S, "-t", "nat", "-S", smallChain]);
-      return found.code === 0;
+      const actual = await run([tool, "-w", LOCK_WAIT_S, "-t", "nat", "-S", sentinelChain]);
+      return actual.code === 0;
     },
     wipe: async () => {
       const output = await save();
@@ -224,7 +225,7 @@ export async function probeIptables(
   const tryRules = async (candidate: KernelFeatures) => {
     const rules = renderIptables(sample, { balancer, ...candidate });
     const text = iptablesChangeText(parseLeftovers("", prefix), rules);
-    const made = await restore(text.replaceAll(prefix, PROBE_PREFIX));
+    const outcome = await restore(text.replaceAll(prefix, PROBE_PREFIX));
     const lines: string[] = [];
     for (const [table, chains] of Object.entries(rules.chains)) {
       const names = [...chains.keys()].map((chain) => chain.replace(prefix, PROBE_PREFIX));
@@ -233,23 +234,23 @@ export async function probeIptables(
       lines.push(...names.map((chain) => `-X ${chain}`), "COMMIT");
     }
     await restore(`${lines.join("\n")}\n`);
-    return made;
+    return outcome;
   };
-  let first: CommandResult | undefined;
+  let lastFailure: CommandResult | undefined;
   for (const candidate of CANDIDATES) {
-    const made = await tryRules(candidate);
-    if (made.code === 0) return candidate;
-    if (made.code === 127) {
+    const outcome = await tryRules(candidate);
+    if (outcome.code === 0) return candidate;
+    if (outcome.code === 127) {
       throw new ClusterError(
         "unavailable",
         `Cannot use the ${name} back-end: command "iptables-restore" not found; install package iptables`,
       );
     }
-    first = made;
+    lastFailure = outcome;
   }
   throw new ClusterError(
     "unavailable",
-    `Cannot use the ${name} back-end: the kernel rejected its rules (requires the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${first ? errorSummary(first) : ""}`,
+    `Cannot use the ${name} back-end: the kernel rejected its rules (requires the iptables tables raw, mangle, nat and filter with addrtype, connmark, conntrack, CT, mac, mark, statistic, MASQUERADE, REJECT and TCPMSS): ${lastFailure ? errorSummary(lastFailure) : ""}`,
   );
 }
 

@@ -9,11 +9,11 @@
  * Three IPVS defaults are overridden:
  * - Idle connections expire after five days, as in conntrack, instead of 15 minutes.
  * - Connections to a removed task are expired at their next packet instead of hanging.
- * - A new connection that reuses a source port is load-balanced again instead of going to the old task, on kernels that
- *   can do so without delay.
+ * - A new connection that reuses a source port is load-balanced again instead of going to the old task. This is enabled
+ *   only on kernels that can do it without delaying the connection.
  *
- * Each periodic drift check compares the list of services, and the targets of a rotating subset of them. With few
- * services, every check is complete; with many, all are covered within minutes.
+ * A periodic check looks for changes by other software. It compares the whole list of services, but the targets of only
+ * some services, taking them in rotation. Even with many services, all are checked within minutes.
  */
 import { ClusterError } from "../../../core/errors.ts";
 import {
@@ -62,8 +62,8 @@ const REUSE_KERNEL = [5, 9] as const;
 /** Returns the IPVS sysctls for a kernel release (`uname -r`). */
 export function ipvsSysctls(release: string): MeshSysctl[] {
   const [major = 0, minor = 0] = release.split(".").map((part) => Number.parseInt(part, 10));
-  const [wantedMajor, wantedMinor] = REUSE_KERNEL;
-  const canReuse = major > wantedMajor || (major === wantedMajor && minor >= wantedMinor);
+  const [minMajor, minMinor] = REUSE_KERNEL;
+  const canReuse = major > minMajor || (major === minMajor && minor >= minMinor);
   return [
     { key: "net.ipv4.vs.conntrack", value: 1 },
     { key: "net.ipv4.vs.expire_nodest_conn", value: 1 },
@@ -103,14 +103,14 @@ function ipvsFamily(
     applied = { plan, markOf, services };
   };
   /**
-   * Applies only the difference between the last applied state (`known`) and the desired state (`plan`). The iptables
-   * chains are updated only if they are affected.
+   * Applies only the difference between the last applied state (`previous`) and the desired state (`plan`). The
+   * iptables chains are updated only if they are affected.
    */
-  const programChange = async (known: Programmed, plan: FilterPlan, ipv4: FilterPlan) => {
+  const programChange = async (previous: Programmed, plan: FilterPlan, ipv4: FilterPlan) => {
     applied = undefined;
     const markOf = ipvsMarks(ipv4);
-    const parts = changedParts(known.plan, plan);
-    const before = renderIpvs(parts.before, known.markOf, affinity());
+    const parts = changedParts(previous.plan, plan);
+    const before = renderIpvs(parts.before, previous.markOf, affinity());
     const after = renderIpvs(parts.after, markOf, affinity());
     const { commands, removals } = diffIpvs(family, before, after);
     ipvs().execute(commands);
@@ -124,40 +124,40 @@ function ipvsFamily(
       await filter.apply(plan, markOf);
     }
     ipvs().execute(removals);
-    for (const mark of before.keys()) known.services.delete(mark);
-    for (const [mark, service] of after) known.services.set(mark, service);
-    applied = { plan, markOf, services: known.services };
+    for (const mark of before.keys()) previous.services.delete(mark);
+    for (const [mark, service] of after) previous.services.set(mark, service);
+    applied = { plan, markOf, services: previous.services };
   };
 
   return {
     applied: () => applied,
     apply: async (plan, ipv4) => {
-      const known = applied;
-      if (!known) {
+      const previous = applied;
+      if (!previous) {
         await programAll(plan, ipv4);
         return;
       }
       try {
-        await programChange(known, plan, ipv4);
+        await programChange(previous, plan, ipv4);
       } catch {
         // The kernel's IPVS services differ from the last applied state, so read them and reapply everything.
         await programAll(plan, ipv4);
       }
     },
     repair: async (): Promise<DriftCounts> => {
-      const wanted = applied?.services;
-      if (!wanted) return {};
-      const found = new Map<number, IpvsService>();
+      const desired = applied?.services;
+      if (!desired) return {};
+      const actual = new Map<number, IpvsService>();
       const services = ipvs().services(family);
-      for (const [place, { mark, scheduler, flags, timeoutS }] of services.entries()) {
-        const known = wanted.get(mark);
-        const turn = (place - checkFrom + services.length) % services.length;
-        const isRead = turn < CHECK_TARGETS_MAX || !known;
-        const targets = isRead ? ipvs().targets(family, mark) : known.targets;
-        found.set(mark, { mark, scheduler, flags, timeoutS, targets });
+      for (const [index, { mark, scheduler, flags, timeoutS }] of services.entries()) {
+        const expected = desired.get(mark);
+        const rotation = (index - checkFrom + services.length) % services.length;
+        const shouldRead = rotation < CHECK_TARGETS_MAX || !expected;
+        const targets = shouldRead ? ipvs().targets(family, mark) : expected.targets;
+        actual.set(mark, { mark, scheduler, flags, timeoutS, targets });
       }
       checkFrom = services.length === 0 ? 0 : (checkFrom + CHECK_TARGETS_MAX) % services.length;
-      const { commands, removals } = diffIpvs(family, found, wanted);
+      const { commands, removals } = diffIpvs(family, actual, desired);
       ipvs().execute([...commands, ...removals]);
       return { ipvs: commands.length + removals.length, "iptables-chains": await filter.repair() };
     },
@@ -204,10 +204,10 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
   const probeAffinity = (): IpvsAffinity => {
     const probe = { family: "ipv4", mark: PROBE_MARK } as const;
     try {
-      const isLeft = ipvs()
+      const isLeftover = ipvs()
         .services("ipv4")
         .some(({ mark }) => mark === PROBE_MARK);
-      if (isLeft) ipvs().execute([{ kind: "delete-service", ...probe }]);
+      if (isLeftover) ipvs().execute([{ kind: "delete-service", ...probe }]);
       ipvs().execute([{ kind: "add-service", ...probe, ...BY_CLIENT.hash }]);
       ipvs().execute([{ kind: "delete-service", ...probe }]);
       return "hash";
@@ -270,18 +270,18 @@ export function ipvsBackend(run: RunCommand, open: () => Ipvs = openIpvs): MeshB
     },
     readConnections: async () => {
       const counts: ConnectionCount[] = [];
-      for (const [family, one] of [
+      for (const [family, backend] of [
         ["ipv4", ipv4],
         ["ipv6", ipv6],
       ] as const) {
-        const known = one.applied();
-        if (!known) continue;
+        const current = backend.applied();
+        if (!current) continue;
         const byMark = new Map(
           ipvs()
             .services(family)
             .map(({ mark, connections }) => [mark, connections]),
         );
-        const { plan, markOf } = known;
+        const { plan, markOf } = current;
         const byAddress = plan.virtualIps.map((virtualIp) => {
           const mark = markOf(virtualIp);
           return [virtualIp.address, mark === undefined ? 0 : (byMark.get(mark) ?? 0)] as const;

@@ -54,8 +54,8 @@ function elementLine({ kind, family, set, elements }: NftElementChange): string 
 }
 
 /**
- * Returns the nftables change between two desired states. The result equals `nftChange` on the two full tables, but
- * only the entries that differ are rendered.
+ * Returns the nftables change between two desired states. For speed, it renders only the entries that differ. The
+ * result is the same as calling `nftChange` on the two full tables.
  */
 export function nftPlanChange(
   before: FilterPlan,
@@ -67,8 +67,8 @@ export function nftPlanChange(
   const left = renderNftTable(parts.before, features);
   const right = renderNftTable(parts.after, features);
   if (!isSameChains(left.chains, right.chains)) {
-    // Compare the load-balancing chains of the full plans. Services share these chains, so an unchanged service may
-    // still need a chain that a changed service no longer uses.
+    // The load-balancing chains differ, so compare them using the full desired states. These chains are shared between
+    // services: a chain that a changed service no longer uses may still be needed by an unchanged service.
     left.chains = spreadChains(before);
     right.chains = spreadChains(after);
   }
@@ -92,7 +92,11 @@ export function nftChange(
   if (before.sets.length !== after.sets.length) return undefined;
   const elements = elementChanges(before, after, commandsMax);
   if (!elements) return undefined;
-  const change = { before: chainLines(before, after), elements, after: goneLines(before, after) };
+  const change = {
+    before: chainLines(before, after),
+    elements,
+    after: chainRemovalLines(before, after),
+  };
   const { length } = [...change.before, ...elements, ...change.after];
   return length > commandsMax ? undefined : change;
 }
@@ -113,7 +117,7 @@ function chainLines(before: NftTable, after: NftTable): string[] {
   });
 }
 
-function goneLines(before: NftTable, after: NftTable): string[] {
+function chainRemovalLines(before: NftTable, after: NftTable): string[] {
   const name = nftTableName(after.family);
   return [...before.chains.keys()]
     .filter((chain) => !after.chains.has(chain))
@@ -129,22 +133,26 @@ function elementChanges(
   const { family } = after;
   const removed: NftElementChange[] = [];
   const added: NftElementChange[] = [];
-  for (const [place, set] of after.sets.entries()) {
-    const old = before.sets[place];
+  for (const [index, set] of after.sets.entries()) {
+    const old = before.sets[index];
     if (old?.name !== set.name || old.declaration !== set.declaration) return undefined;
-    const gone = missingIn(set.elements, old.elements);
-    const fresh = missingIn(old.elements, set.elements);
-    if (gone.length + fresh.length === 0) continue;
+    const deleted = missingIn(set.elements, old.elements);
+    const inserted = missingIn(old.elements, set.elements);
+    if (deleted.length + inserted.length === 0) continue;
     const { name, shape } = set;
-    if (shape === undefined || gone.length + fresh.length > elementsMax) return undefined;
-    if (gone.length > 0) removed.push({ kind: "delete", family, set: name, shape, elements: gone });
-    if (fresh.length > 0) added.push({ kind: "add", family, set: name, shape, elements: fresh });
+    if (shape === undefined || deleted.length + inserted.length > elementsMax) return undefined;
+    if (deleted.length > 0)
+      removed.push({ kind: "delete", family, set: name, shape, elements: deleted });
+    if (inserted.length > 0)
+      added.push({ kind: "add", family, set: name, shape, elements: inserted });
   }
   return [...removed, ...added];
 }
 
 type Elements = NftTable["sets"][number]["elements"];
 
-function missingIn(known: Elements, elements: Elements) {
-  return [...elements].filter(([key, value]) => !known.has(key) || known.get(key) !== value);
+function missingIn(reference: Elements, elements: Elements) {
+  return [...elements].filter(
+    ([key, value]) => !reference.has(key) || reference.get(key) !== value,
+  );
 }

@@ -7,9 +7,9 @@
  * - The IPv6 table exists only while an overlay network uses IPv6. A leftover IPv6 table is removed once, at startup.
  * - Both tables change in one transaction. If that fails they are applied separately, so IPv6 cannot block IPv4.
  *
- * The periodic drift check does nothing while the kernel's ruleset generation number is unchanged. Otherwise it checks
- * that the table exists (`nft flush ruleset` removes it) and compares a digest of its listing with the digest taken
- * after the last update. Listing a large table is slow, so listings may take at most 1% of the time.
+ * A periodic check looks for changes by other software, whenever the kernel's ruleset generation number has changed. It
+ * checks that the table exists, because `nft flush ruleset` removes it. It also compares a hash of the table's listing
+ * with the hash from after the last update. Listing a large table is slow, so that is done for at most 1% of the time.
  */
 import { createHash } from "node:crypto";
 import { ClusterError } from "../../../core/errors.ts";
@@ -47,28 +47,28 @@ const CHANGE_COMMANDS_MAX = 2_000;
  * After a full comparison of the table, wait 100 times its duration before the next one. This limits full comparisons
  * to 1% of the time.
  */
-const FULL_CHECK_SHARE = 100;
+const FULL_CHECK_COST_FACTOR = 100;
 /** The dual-stack table that early versions created. It is deleted if found. */
-const OLD_TABLE = `inet ${NFT_TABLE}`;
+const LEGACY_TABLE = `inet ${NFT_TABLE}`;
 
 type Table = {
   family: Family;
   /** The desired contents of the table. Undefined if the table should not exist. */
-  wanted?: FilterPlan;
+  desired?: FilterPlan;
   applied?: FilterPlan;
   /** True if the table may still exist in the kernel, left by an earlier agent process or a failed transaction. */
-  mayBeLeft: boolean;
+  mayExist: boolean;
   digest?: string;
 };
 
 /** Creates the nftables backend. It runs no command until it is used. */
 export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
-  const ipv4: Table = { family: "ipv4", mayBeLeft: true };
-  const ipv6: Table = { family: "ipv6", mayBeLeft: true };
+  const ipv4: Table = { family: "ipv4", mayExist: true };
+  const ipv6: Table = { family: "ipv6", mayExist: true };
   const executor = createExecutor(run, netlink);
-  const { isThere, oldChange, listDigest, readConnections } = createReaders(run);
+  const { tableExists, legacyTableRemoval, listDigest, readConnections } = createReaders(run);
   let features: NftFeatures = { hasCounters: true };
-  let mayOldBeLeft = true;
+  let mayLegacyTableExist = true;
   let problem: string | undefined;
   let fullCheckDueMs = 0;
   let seenGeneration: number | undefined;
@@ -84,47 +84,47 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
     } finally {
       for (const table of tables) {
         delete table.digest;
-        if (!isDone || !table.wanted) delete table.applied;
-        else table.applied = table.wanted;
-        table.mayBeLeft = !isDone;
+        if (!isDone || !table.desired) delete table.applied;
+        else table.applied = table.desired;
+        table.mayExist = !isDone;
       }
       seenGeneration = netlink.readGeneration();
     }
   };
-  const wholeChange = (table: Table) =>
+  const fullReplacement = (table: Table) =>
     textNftChange(
-      table.wanted
-        ? nftTableText(renderNftTable(table.wanted, features))
+      table.desired
+        ? nftTableText(renderNftTable(table.desired, features))
         : nftDeleteText(table.family),
     );
   /** Returns the change that brings the table to its desired state, which may be empty. */
   const changeOf = async (table: Table) => {
-    const { applied, wanted } = table;
-    if (!wanted) {
-      if (applied) return wholeChange(table);
-      if (table.mayBeLeft) {
-        if (await isThere(nftTableName(table.family))) return wholeChange(table);
-        table.mayBeLeft = false;
+    const { applied, desired } = table;
+    if (!desired) {
+      if (applied) return fullReplacement(table);
+      if (table.mayExist) {
+        if (await tableExists(nftTableName(table.family))) return fullReplacement(table);
+        table.mayExist = false;
       }
       return NO_NFT_CHANGE;
     }
-    if (!applied) return wholeChange(table);
-    return nftPlanChange(applied, wanted, CHANGE_COMMANDS_MAX, features) ?? wholeChange(table);
+    if (!applied) return fullReplacement(table);
+    return nftPlanChange(applied, desired, CHANGE_COMMANDS_MAX, features) ?? fullReplacement(table);
   };
   const applyOne = async (table: Table, changes: NftChange[]) => {
     if (changes.every(isNftChangeEmpty)) {
-      noteSame(table);
+      markUnchanged(table);
       return;
     }
     try {
       await transact(changes, [table]);
     } catch {
       // The kernel's table differs from the expected state, so replace it.
-      await transact([wholeChange(table)], [table]);
+      await transact([fullReplacement(table)], [table]);
     }
   };
-  const noteSame = (table: Table) => {
-    if (table.applied && table.wanted) table.applied = table.wanted;
+  const markUnchanged = (table: Table) => {
+    if (table.applied && table.desired) table.applied = table.desired;
   };
   const applyIpv6 = async (change: NftChange) => {
     try {
@@ -147,19 +147,19 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       features = await probeNftables(run, sample);
     },
     apply: async (plan, plan6) => {
-      ipv4.wanted = plan;
-      if (plan6) ipv6.wanted = plan6;
-      else delete ipv6.wanted;
+      ipv4.desired = plan;
+      if (plan6) ipv6.desired = plan6;
+      else delete ipv6.desired;
       const [change, change6, old] = await Promise.all([
         changeOf(ipv4),
         changeOf(ipv6),
-        mayOldBeLeft ? oldChange() : NO_NFT_CHANGE,
+        mayLegacyTableExist ? legacyTableRemoval() : NO_NFT_CHANGE,
       ]);
-      mayOldBeLeft = false;
+      mayLegacyTableExist = false;
       if (problem === undefined && !isNftChangeEmpty(change6)) {
         try {
           await transact([old, change, change6], isNftChangeEmpty(change) ? [ipv6] : [ipv4, ipv6]);
-          noteSame(ipv4);
+          markUnchanged(ipv4);
           return;
         } catch {
           // Fall through and apply IPv4 and IPv6 separately, to find out which one failed.
@@ -180,34 +180,37 @@ export function nftablesBackend(run: RunCommand, netlink: Nft): MeshBackend {
       const isListing = startMs >= fullCheckDueMs;
       const drifted: Table[] = [];
       for (const table of tables) {
-        const isPresent = await isThere(nftTableName(table.family));
+        const isPresent = await tableExists(nftTableName(table.family));
         if (isPresent && !isListing) continue;
-        const found = isPresent ? await listDigest(table) : undefined;
-        if (found === undefined || (table.digest !== undefined && table.digest !== found)) {
+        const actualDigest = isPresent ? await listDigest(table) : undefined;
+        if (
+          actualDigest === undefined ||
+          (table.digest !== undefined && table.digest !== actualDigest)
+        ) {
           drifted.push(table);
-        } else table.digest = found;
+        } else table.digest = actualDigest;
       }
       if (isListing) {
         const costMs = performance.now() - startMs;
-        fullCheckDueMs = performance.now() + costMs * FULL_CHECK_SHARE;
+        fullCheckDueMs = performance.now() + costMs * FULL_CHECK_COST_FACTOR;
         seenGeneration = generation;
       }
       if (drifted.length === 0) return {};
-      await transact(drifted.map(wholeChange), drifted);
+      await transact(drifted.map(fullReplacement), drifted);
       return { "nft-table": drifted.length };
     },
     readConnections: async () => (features.hasCounters ? readConnections([ipv4, ipv6]) : []),
     isPresent: async () => {
-      for (const name of [nftTableName("ipv4"), OLD_TABLE, nftTableName("ipv6")]) {
-        if (await isThere(name)) return true;
+      for (const name of [nftTableName("ipv4"), LEGACY_TABLE, nftTableName("ipv6")]) {
+        if (await tableExists(name)) return true;
       }
       return false;
     },
     wipe: async () => {
-      delete ipv4.wanted;
-      delete ipv6.wanted;
-      ipv6.mayBeLeft = true;
-      const changes = [await oldChange(), wholeChange(ipv4), await changeOf(ipv6)];
+      delete ipv4.desired;
+      delete ipv6.desired;
+      ipv6.mayExist = true;
+      const changes = [await legacyTableRemoval(), fullReplacement(ipv4), await changeOf(ipv6)];
       await transact(changes, [ipv4, ipv6]);
       problem = undefined;
     },
@@ -232,7 +235,7 @@ function createExecutor(run: RunCommand, netlink: Nft) {
    */
   const execute = async (changes: readonly NftChange[]) => {
     const elements = elementsOf(changes);
-    let refusal: string | undefined;
+    let netlinkError: string | undefined;
     if (elements) {
       try {
         if (netlink.change(elements)) {
@@ -241,7 +244,7 @@ function createExecutor(run: RunCommand, netlink: Nft) {
         }
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
-        refusal = error.message;
+        netlinkError = error.message;
       }
     }
     const result = await run(["nft", "-f", "-"], nftChangesText(changes));
@@ -251,7 +254,7 @@ function createExecutor(run: RunCommand, netlink: Nft) {
         `Failed to update nftables rules: ${errorSummary(result)}`,
       );
     }
-    if (elements) netlinkProblem = refusal;
+    if (elements) netlinkProblem = netlinkError;
   };
   return { execute, netlinkProblem: () => netlinkProblem };
 }
@@ -260,12 +263,14 @@ function createExecutor(run: RunCommand, netlink: Nft) {
 function createReaders(run: RunCommand) {
   // Checks whether the table exists by dry-running `create table`, which fails for an existing table. Listing would be
   // slow, because nft reads the whole table to list any part of it.
-  const isThere = async (name: string) => {
+  const tableExists = async (name: string) => {
     const result = await run(["nft", "-c", "-f", "-"], `create table ${name}\n`);
     return result.code !== 0 && /File exists/.test(result.stderr);
   };
-  const oldChange = async () =>
-    (await isThere(OLD_TABLE)) ? textNftChange(`delete table ${OLD_TABLE}`) : NO_NFT_CHANGE;
+  const legacyTableRemoval = async () =>
+    (await tableExists(LEGACY_TABLE))
+      ? textNftChange(`delete table ${LEGACY_TABLE}`)
+      : NO_NFT_CHANGE;
   const listDigest = async (table: Table) => {
     const result = await run([
       "nft",
@@ -302,7 +307,7 @@ function createReaders(run: RunCommand) {
     }
     return counts;
   };
-  return { isThere, oldChange, listDigest, readConnections };
+  return { tableExists, legacyTableRemoval, listDigest, readConnections };
 }
 
 function limitations(features: NftFeatures, netlinkProblem: string | undefined): string[] {
@@ -358,7 +363,7 @@ async function probeNftables(run: RunCommand, sample: FilterPlan): Promise<NftFe
  * skipped.
  */
 export function parseNftCounters(output: string): Map<string, number> {
-  const found = new Map<string, number>();
+  const counters = new Map<string, number>();
   // The cast is safe because all fields are optional and each is checked before use.
   const listed = JSON.parse(output) as {
     nftables?: {
@@ -367,12 +372,12 @@ export function parseNftCounters(output: string): Map<string, number> {
   };
   for (const { set } of listed.nftables ?? []) {
     for (const { elem } of set?.elem ?? []) {
-      const face = frontendOf(elem?.val);
+      const frontend = frontendOf(elem?.val);
       const packets = elem?.counter?.packets;
-      if (face !== undefined && packets !== undefined) found.set(face, packets);
+      if (frontend !== undefined && packets !== undefined) counters.set(frontend, packets);
     }
   }
-  return found;
+  return counters;
 }
 
 function frontendOf(value: unknown): string | undefined {

@@ -28,7 +28,7 @@ const BRIDGE_SYSCTLS = [
   "net.bridge.bridge-nf-call-arptables",
 ];
 
-/** The optional kernel features of the host. An absent `hasIpv6` means true. */
+/** The optional kernel features of the host. If `hasIpv6` is absent, the host has IPv6. */
 export type HostFeatures = { hasBrNetfilter: boolean; hasIpv6?: boolean };
 
 /**
@@ -81,35 +81,35 @@ export function makeBackend(
  * @throws {ClusterError} with code `unavailable` if no backend works. The message lists each backend's error.
  */
 export async function chooseBackend(
-  wanted: BackendName | "auto",
+  requested: BackendName | "auto",
   make: (name: BackendName) => MeshBackend,
   features: HostFeatures,
 ): Promise<MeshBackend> {
   const sample = sampleFilter(features.hasBrNetfilter);
-  const lacks: string[] = [];
-  for (const name of wanted === "auto" ? AUTO : [wanted]) {
+  const problems: string[] = [];
+  for (const name of requested === "auto" ? AUTO : [requested]) {
     const backend = make(name);
     try {
       await backend.probe(sample);
-      return { ...backend, notes: () => [...lacks, ...backend.notes()] };
+      return { ...backend, notes: () => [...problems, ...backend.notes()] };
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      lacks.push(error.message);
+      problems.push(error.message);
     }
   }
-  throw new ClusterError("unavailable", lacks.join(". "));
+  throw new ClusterError("unavailable", problems.join(". "));
 }
 
 async function probeVxlan(run: RunCommand): Promise<void> {
   const existing = await run(["ip", "link", "show", "dev", MESH_DEVICE]);
   if (existing.code === 0) return;
-  const make = `link add ${PROBE_DEVICE} type vxlan id 4095 local 127.0.0.1 dstport 4790 nolearning`;
-  const made = await run(["ip", ...make.split(" ")]);
+  const createCommand = `link add ${PROBE_DEVICE} type vxlan id 4095 local 127.0.0.1 dstport 4790 nolearning`;
+  const created = await run(["ip", ...createCommand.split(" ")]);
   await run(["ip", "link", "del", PROBE_DEVICE]);
-  if (made.code !== 0) {
+  if (created.code !== 0) {
     throw new ClusterError(
       "unavailable",
-      `Cannot start overlay networking: failed to create a VXLAN device (requires root and kernel module vxlan): ${errorSummary(made)}`,
+      `Cannot start overlay networking: failed to create a VXLAN device (requires root and kernel module vxlan): ${errorSummary(created)}`,
     );
   }
 }
@@ -119,13 +119,13 @@ async function probeVxlan(run: RunCommand): Promise<void> {
  * from a client on the same node are masqueraded, so the task does not see the client's address.
  */
 async function probeBrNetfilter(run: RunCommand): Promise<boolean> {
-  const isThere = async () => (await run(["sysctl", "-n", BRIDGE_SYSCTL])).code === 0;
-  if (await isThere()) return true;
+  const isLoaded = async () => (await run(["sysctl", "-n", BRIDGE_SYSCTL])).code === 0;
+  if (await isLoaded()) return true;
   await run(["modprobe", "br_netfilter"]);
   // Loading the module enables filtering on all bridges, so turn that off again. Shoal's bridges enable it
   // individually.
   await run(["sysctl", "-q", "-w", ...BRIDGE_SYSCTLS.map((key) => `${key}=0`)]);
-  return isThere();
+  return isLoaded();
 }
 
 /** Returns a sample configuration that uses every kind of rule, for testing whether the kernel supports a backend. */

@@ -30,17 +30,17 @@ export async function startBackend(
   namespacePath?: string,
 ): Promise<RunningBackend> {
   const backends = new Map<BackendName, MeshBackend>();
-  const make = (name: BackendName) => {
-    const known = backends.get(name) ?? makeBackend(name, run, namespacePath);
-    backends.set(name, known);
-    return known;
+  const getBackend = (name: BackendName) => {
+    const backend = backends.get(name) ?? makeBackend(name, run, namespacePath);
+    backends.set(name, backend);
+    return backend;
   };
-  let current = await chooseBackend(name, make, features);
+  let current = await chooseBackend(name, getBackend, features);
   let hasOthers = true;
   const wipeOthers = async () => {
     for (const name of BACKEND_NAMES) {
       if (name === current.name) continue;
-      const other = make(name);
+      const other = getBackend(name);
       if (await other.isPresent()) await other.wipe();
     }
     hasOthers = false;
@@ -48,7 +48,7 @@ export async function startBackend(
   return {
     current: () => current,
     switchTo: async (name) => {
-      const next = await chooseBackend(name, make, features);
+      const next = await chooseBackend(name, getBackend, features);
       if (next.name === current.name) return false;
       current = next;
       hasOthers = true;

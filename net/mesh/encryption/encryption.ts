@@ -2,13 +2,13 @@
  * Programs the VXLAN device, IPsec policies and security associations (SAs) of encrypted networks, as computed by
  * encryption-plan.ts.
  *
- * It also manages this node's key generation, a random value that is mixed into the node's outbound keys (see esp.ts):
+ * It also manages this node's "generation", a random value that is mixed into the node's outbound keys (see esp.ts):
  *
- * 1. An outbound SA must never be created twice. If one is lost, the node picks a new generation and reports it to the
- *    managers.
- * 2. The managers send the generation to all nodes. Receiving it back shows this node that its peers were sent it too.
- * 3. The node creates SAs with the new generation. If an older SA to a peer still works, it first waits briefly for
- *    that peer.
+ * 1. An outbound SA must never be created twice with the same key. If an SA is lost, the node therefore picks a new
+ *    generation and reports it to the managers.
+ * 2. The managers send the generation to all nodes. When this node receives it back, its peers have been sent it too.
+ * 3. The node creates SAs with the new generation. If an older SA to a peer still works, the node first waits briefly,
+ *    so that the peer can install the new key.
  * 4. SAs of the previous generation remain until that generation is dropped. The kernel sends with the newest SA.
  *
  * Outbound SAs are created only with a generation that this process picked, and each is recorded before the command
@@ -72,10 +72,11 @@ export type Encryption = {
    */
   probeAgain(): Promise<void>;
   /**
-   * Creates the device and IPsec objects that `plan` needs. Call this before applying routes and filter rules.
+   * Creates the VXLAN device and IPsec objects that `plan` needs. Call this before applying routes and filter rules. It
+   * does not throw: any error is thrown by the next call of `end()`.
    *
-   * If `isCheck` is true, the kernel is checked for drift even if `plan` is unchanged, and `counts` reports the
-   * repaired objects. Errors are deferred: the next call of `end()` throws them.
+   * If `isCheck` is true, the kernel's state is read and repaired even if `plan` is unchanged. The returned `counts`
+   * give the number of repaired objects.
    */
   begin(
     plan: EncryptionPlan | undefined,
@@ -110,22 +111,22 @@ export async function startEncryption(
   options: { holdMs?: number; drawPeriodMs?: number } = {},
 ): Promise<Encryption> {
   const { holdMs = HOLD_MS, drawPeriodMs = GENERATION_PERIOD_MS } = options;
-  const own = table.peers.get(`peer/${table.settings?.nodeId}`)?.encryption;
-  let announced = { generations: own?.generations ?? [], keyIds: own?.keyIds ?? [] };
+  const reported = table.peers.get(`peer/${table.settings?.nodeId}`)?.encryption;
+  let announced = { generations: reported?.generations ?? [], keyIds: reported?.keyIds ?? [] };
   const support = await probeSupport(run, backendName);
   let failure: unknown;
   let nextRoundInMs: number | undefined;
-  let memory: SenderState = { made: new Set() };
-  let drawnAtMs = Number.NEGATIVE_INFINITY;
+  let sender: SenderState = { made: new Set() };
+  let generatedAtMs = Number.NEGATIVE_INFINITY;
   /**
    * The number of times that new keys were generated since all outbound IPsec SAs were last in place. It sets the
    * backoff before keys are generated again.
    */
-  let drawCount = 0;
+  let generationCount = 0;
   let heldUntilMs = Number.NEGATIVE_INFINITY;
-  let isBack = false;
+  let isConfirmed = false;
   /** The removal commands that `end()` runs after routes and filter rules have been updated. */
-  let last: Pick<EncryptionSteps, "ipLast" | "bridgeLast"> = { ipLast: [], bridgeLast: [] };
+  let removals: Pick<EncryptionSteps, "ipLast" | "bridgeLast"> = { ipLast: [], bridgeLast: [] };
   /**
    * The encryption configuration that is known to be installed in the kernel. Undefined if the kernel must be read
    * again.
@@ -137,24 +138,24 @@ export async function startEncryption(
   const { batch, observe, removeAll } = createCommands(run);
 
   /**
-   * Picks a new key generation, the random value mixed into this node's outbound IPsec keys. `known` lists this node's
-   * generations that the managers already have.
+   * Picks a new key generation, which is the random value mixed into this node's outbound IPsec keys. `published` lists
+   * this node's generations that the managers already have.
    */
-  const draw = (known: readonly string[]) => {
-    const before = memory.drawn === undefined ? known : [...known, memory.drawn];
+  const pickGeneration = (published: readonly string[]) => {
+    const before = sender.drawn === undefined ? published : [...published, sender.drawn];
     const drawn = withFreeEpoch(randomBytes(GENERATION_BYTES).toString("hex"), before);
-    memory = { drawn, made: new Set() };
-    drawnAtMs = performance.now();
-    drawCount += 1;
-    isBack = false;
+    sender = { drawn, made: new Set() };
+    generatedAtMs = performance.now();
+    generationCount += 1;
+    isConfirmed = false;
   };
   const announce = (plan: EncryptionPlan) => {
-    const { drawn } = memory;
+    const { drawn } = sender;
     const { generations } = plan;
     const isNew = drawn !== undefined && !generations.includes(drawn);
     announced = {
-      // Keep reporting the previous key generation too. This node's existing security associations still use it, so
-      // peers need it to decrypt their traffic.
+      // Keep reporting the previous key generation (a random input to the keys) too. This node still sends with keys
+      // derived from it, so peers need it to decrypt that traffic.
       generations: isNew ? [...generations.slice(-1), drawn] : generations,
       keyIds: plan.keyed?.keyIds ?? announced.keyIds,
     };
@@ -164,30 +165,30 @@ export async function startEncryption(
    * Creates the missing outbound IPsec security associations (SAs). Returns the delay before the next attempt, if one
    * is needed, and the number of SAs that had disappeared from the kernel.
    */
-  const send = async (
+  const createOutbound = async (
     keyed: NonNullable<EncryptionPlan["keyed"]>,
     generations: readonly string[],
-    found: EncryptionState,
+    actual: EncryptionState,
   ) => {
     const nowMs = performance.now();
-    if (memory.drawn !== undefined && !isBack && generations.includes(memory.drawn)) {
-      isBack = true;
+    if (sender.drawn !== undefined && !isConfirmed && generations.includes(sender.drawn)) {
+      isConfirmed = true;
       heldUntilMs = nowMs + holdMs;
     }
-    const choice = chooseOutbound(keyed, found.associations, memory, nowMs < heldUntilMs);
-    for (const { name } of choice.add) memory.made.add(name);
+    const choice = chooseOutbound(keyed, actual.associations, sender, nowMs < heldUntilMs);
+    for (const { name } of choice.add) sender.made.add(name);
     await batch("ip", outboundLines(choice));
     let nextRoundInMs = choice.isHeld ? heldUntilMs - nowMs : undefined;
     let lostCount = 0;
     if (choice.isGenerationWanted) {
-      const periodMs = backOffMs(drawCount, drawPeriodMs, GENERATION_PERIOD_MS_MAX);
-      const waitMs = drawnAtMs + periodMs - nowMs;
+      const periodMs = backOffMs(generationCount, drawPeriodMs, GENERATION_PERIOD_MS_MAX);
+      const waitMs = generatedAtMs + periodMs - nowMs;
       if (waitMs > 0) nextRoundInMs = Math.min(nextRoundInMs ?? waitMs, waitMs);
       else {
-        draw(generations);
+        pickGeneration(generations);
         ({ lostCount } = choice);
       }
-    } else if (choice.add.length === 0 && !choice.isHeld) drawCount = 0;
+    } else if (choice.add.length === 0 && !choice.isHeld) generationCount = 0;
     return { nextRoundInMs, lostCount };
   };
 
@@ -198,19 +199,19 @@ export async function startEncryption(
 
   const forget = () => {
     applied = undefined;
-    memory = { made: new Set() };
+    sender = { made: new Set() };
     announced = { generations: [], keyIds: [] };
   };
-  const make = async (plan: EncryptionPlan, interfaces: readonly Interface[]) => {
+  const applyPlan = async (plan: EncryptionPlan, interfaces: readonly Interface[]) => {
     isClean = false;
     applied = undefined;
-    const found = await observe(interfaces);
-    const steps = diffEncryption(plan, found);
-    last = steps;
+    const actual = await observe(interfaces);
+    const steps = diffEncryption(plan, actual);
+    removals = steps;
     await batch("ip", steps.ip);
     await batch("bridge", steps.bridge);
     const { keyed } = plan;
-    const sent = keyed ? await send(keyed, plan.generations, found) : undefined;
+    const sent = keyed ? await createOutbound(keyed, plan.generations, actual) : undefined;
     announce(plan);
     nextRoundInMs = sent?.nextRoundInMs;
     // If some IPsec changes were postponed, leave `applied` unset so that the next reconciliation reads the kernel
@@ -226,26 +227,26 @@ export async function startEncryption(
     probe: support.probe,
     probeAgain: support.probeAgain,
     begin: async (plan, interfaces, isCheck) => {
-      const nothing = { counts: {}, isLinkNew: false };
+      const noChanges = { counts: {}, isLinkNew: false };
       failure = undefined;
       nextRoundInMs = undefined;
-      last = { ipLast: [], bridgeLast: [] };
+      removals = { ipLast: [], bridgeLast: [] };
       if (!plan) {
         forget();
-        return nothing;
+        return noChanges;
       }
-      if (!isCheck && applied && isDeepStrictEqual(applied, plan)) return nothing;
+      if (!isCheck && applied && isDeepStrictEqual(applied, plan)) return noChanges;
       try {
-        return await make(plan, interfaces);
+        return await applyPlan(plan, interfaces);
       } catch (error) {
         failure = error;
-        return nothing;
+        return noChanges;
       }
     },
     end: async (plan) => {
       if (!plan && !isClean) await clean();
-      const { ipLast, bridgeLast } = last;
-      last = { ipLast: [], bridgeLast: [] };
+      const { ipLast, bridgeLast } = removals;
+      removals = { ipLast: [], bridgeLast: [] };
       await batch("ip", ipLast);
       await batch("bridge", bridgeLast);
       if (failure !== undefined) throw failure;
@@ -271,10 +272,10 @@ function createCommands(run: RunCommand) {
     const result = await run([tool, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
     const serious = errorLinesOf(result).filter((line) => !HARMLESS.test(line));
     if (serious.length === 0 && result.code !== 127) return;
-    const words = errorSummary({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
+    const summary = errorSummary({ ...result, stderr: serious.join("\n") }).replace(KEY, "0x…");
     throw new ClusterError(
       "unavailable",
-      `Failed to configure encrypted networks with ${tool}: ${words}`,
+      `Failed to configure encrypted networks with ${tool}: ${summary}`,
     );
   };
   const observe = async (interfaces: readonly Interface[]): Promise<EncryptionState> => {
@@ -346,20 +347,23 @@ async function probeEncryption(run: RunCommand, backend: BackendName): Promise<s
   const state =
     `xfrm state add ${PROBE_STATE} reqid ${XFRM_REQID} mode transport replay-window 32 flag esn ` +
     `aead rfc4106(gcm(aes)) ${key} 128`;
-  const made = await run(["ip", "-batch", "-"], `${state}\n`);
+  const stateResult = await run(["ip", "-batch", "-"], `${state}\n`);
   await run(["ip", "xfrm", "state", "delete", ...PROBE_STATE.split(" ")]);
-  if (made.code !== 0 && !made.stderr.includes("File exists"))
-    return explainMissingSupport(errorSummary(made).replace(KEY, "0x…"));
+  if (stateResult.code !== 0 && !stateResult.stderr.includes("File exists"))
+    return explainMissingSupport(errorSummary(stateResult).replace(KEY, "0x…"));
   const policy = `xfrm policy add ${PROBE_POLICY} action block priority ${XFRM_BLOCK_PRIORITY}`;
-  const policed = await run(["ip", ...policy.split(" ")]);
+  const policyResult = await run(["ip", ...policy.split(" ")]);
   await run(["ip", "xfrm", "policy", "delete", ...PROBE_POLICY.split(" ")]);
-  if (policed.code !== 0 && !policed.stderr.includes("File exists"))
-    return explainMissingSupport(errorSummary(policed));
-  return probeGuard(run, backend);
+  if (policyResult.code !== 0 && !policyResult.stderr.includes("File exists"))
+    return explainMissingSupport(errorSummary(policyResult));
+  return probePlaintextFilter(run, backend);
 }
 
 /** Tests support for the filter rules that drop plaintext packets. */
-async function probeGuard(run: RunCommand, backend: BackendName): Promise<string | undefined> {
+async function probePlaintextFilter(
+  run: RunCommand,
+  backend: BackendName,
+): Promise<string | undefined> {
   if (backend === "nftables") {
     const table =
       "table inet shprobe {\n  chain o { type filter hook output priority 0; udp dport 1 rt ipsec missing drop; }\n" +
@@ -383,15 +387,15 @@ async function probeGuard(run: RunCommand, backend: BackendName): Promise<string
     : `iptables cannot match IPsec packets: load module xt_policy (${errorSummary(result)})`;
 }
 
-function explainMissingSupport(words: string): string {
-  if (/Requested AEAD algorithm not found|Function not implemented/.test(words)) {
+function explainMissingSupport(summary: string): string {
+  if (/Requested AEAD algorithm not found|Function not implemented/.test(summary)) {
     return "kernel lacks AES-GCM for IPsec: load modules gcm and esp4";
   }
   // Linux 6.1 and later report "Requested type not found".
-  if (/Protocol not supported|Requested type not found/.test(words))
+  if (/Protocol not supported|Requested type not found/.test(summary))
     return "kernel lacks ESP: load module esp4";
-  if (/Cannot open netlink|Operation not supported|Address family/.test(words)) {
+  if (/Cannot open netlink|Operation not supported|Address family/.test(summary)) {
     return "kernel lacks IPsec: load modules xfrm_user and esp4";
   }
-  return `kernel rejected the IPsec configuration (${words})`;
+  return `kernel rejected the IPsec configuration (${summary})`;
 }

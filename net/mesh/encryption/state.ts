@@ -41,18 +41,20 @@ function policyRemoval(line: string): string {
   return `xfrm policy delete ${line.split(/ (?:action|priority) /)[0] ?? ""}`;
 }
 
-export function associationKey(one: Pick<Association, "source" | "target" | "spi">): string {
-  return `${one.source} ${one.target} 0x${one.spi.toString(16)}`;
+export function associationKey(
+  association: Pick<Association, "source" | "target" | "spi">,
+): string {
+  return `${association.source} ${association.target} 0x${association.spi.toString(16)}`;
 }
 
 function associationName({ source, target, spi }: Association): string {
   return `src ${source} dst ${target} proto esp spi 0x${spi.toString(16)}`;
 }
 
-function associationLine(one: Association): string {
+function associationLine(association: Association): string {
   return (
-    `xfrm state add ${associationName(one)} reqid ${XFRM_REQID} mode transport ` +
-    `replay-window ${REPLAY_WINDOW} flag esn aead rfc4106(gcm(aes)) ${one.key} 128`
+    `xfrm state add ${associationName(association)} reqid ${XFRM_REQID} mode transport ` +
+    `replay-window ${REPLAY_WINDOW} flag esn aead rfc4106(gcm(aes)) ${association.key} 128`
   );
 }
 
@@ -86,14 +88,14 @@ export function parsePolicies(text: string): Map<string, string> {
     const policy: EncryptionPolicy = { direction, port: Number(port) };
     if (template) policy.between = { source: template[1] ?? "", target: template[2] ?? "" };
     const line = policyLine(policy);
-    const isAsMade =
+    const isUnmodified =
       line.startsWith(`src ${from} dst ${to} `) && block.includes("action block") === !template;
     const key = policyKey(policy);
     // A second policy may have the same direction and addresses but a different port. Give it a key that matches no
     // desired policy, so that it is removed as an extra entry.
     const name = policies.has(key) ? `${key} ${port}` : key;
     const removable = `src ${from} dst ${to} proto udp dport ${port} dir ${direction} priority ${priority}`;
-    policies.set(name, isAsMade ? line : removable);
+    policies.set(name, isUnmodified ? line : removable);
   }
   return policies;
 }
@@ -102,22 +104,22 @@ export function parsePolicies(text: string): Map<string, string> {
 export function parseAssociations(text: string): Map<string, Association> {
   const associations = new Map<string, Association>();
   for (const block of blocksOf(text)) {
-    const found = /^src (\S+) dst (\S+) proto esp spi 0x([0-9a-f]+)\S* reqid (\d+)/.exec(block);
-    if (!found || Number(found[4]) !== XFRM_REQID) continue;
+    const match = /^src (\S+) dst (\S+) proto esp spi 0x([0-9a-f]+)\S* reqid (\d+)/.exec(block);
+    if (!match || Number(match[4]) !== XFRM_REQID) continue;
     const key = / aead rfc4106\(gcm\(aes\)\) (0x[0-9a-f]+)/.exec(block)?.[1] ?? "";
-    const spi = Number.parseInt(found[3] ?? "", 16);
+    const spi = Number.parseInt(match[3] ?? "", 16);
     if (spi === 0) continue;
-    const one: Association = { source: found[1] ?? "", target: found[2] ?? "", spi, key };
-    associations.set(associationKey(one), one);
+    const association: Association = { source: match[1] ?? "", target: match[2] ?? "", spi, key };
+    associations.set(associationKey(association), association);
   }
   return associations;
 }
 
-function isThere(found: ReadonlyMap<string, Association>, one: Association): boolean {
-  const key = found.get(associationKey(one))?.key;
+function isInstalled(actual: ReadonlyMap<string, Association>, association: Association): boolean {
+  const key = actual.get(associationKey(association))?.key;
   // A kernel in lockdown mode lists all keys as zeros. In that case accept a matching SPI alone, since the SPI is
   // derived from the same inputs as the key.
-  return key === one.key || (key !== undefined && /^0x0+$/.test(key));
+  return key === association.key || (key !== undefined && /^0x0+$/.test(key));
 }
 
 /**
@@ -130,16 +132,16 @@ export type SenderState = {
    */
   drawn?: string;
   /**
-   * The outbound security associations that were already created with the newest key generation (`drawn`). Each is
-   * identified by peer ID and key ID.
+   * The outbound security associations that were already created with the newest key generation. Each is identified by
+   * peer ID and key ID.
    */
   made: Set<string>;
 };
 
 export type OutboundChoice = {
   /**
-   * The outbound security associations to create now. Before creating one, the caller must record its `name` in
-   * `SenderState.made`.
+   * The outbound security associations to create now. The caller must record each `name` in the `SenderState` before
+   * creating the association.
    */
   add: { name: string; association: Association }[];
   /**
@@ -158,13 +160,13 @@ export type OutboundChoice = {
 
 /**
  * Decides which outbound IPsec security associations (SAs) to create.
- * @param isHolding true for a short time after the managers confirm this node's new key generation, while peers may not
- * have received it yet. During that time, no new SA is created for a peer that still has an older one.
+ * @param isHolding true while peers may not have this node's newest key yet, which is for a short time after the
+ * managers confirm it. During that time, a peer that still has a working older SA gets no new one.
  */
 export function chooseOutbound(
   keyed: NonNullable<EncryptionPlan["keyed"]>,
-  found: ReadonlyMap<string, Association>,
-  memory: SenderState,
+  actual: ReadonlyMap<string, Association>,
+  sender: SenderState,
   isHolding: boolean,
 ): OutboundChoice {
   const choice: OutboundChoice = {
@@ -175,20 +177,23 @@ export function chooseOutbound(
   };
   for (const { peerId, keyId, target, byGeneration } of keyed.outbound) {
     const newest = byGeneration.at(-1);
-    if (newest && isThere(found, newest.association)) continue;
+    if (newest && isInstalled(actual, newest.association)) continue;
     const name = `${peerId} ${keyId}`;
-    const isDrawn = newest !== undefined && newest.generation === memory.drawn;
-    if (isDrawn && !memory.made.has(name)) {
-      const hasOlder = keyed.allowed.some((one) => one.target === target && isThere(found, one));
+    const isOwnGeneration = newest !== undefined && newest.generation === sender.drawn;
+    if (isOwnGeneration && !sender.made.has(name)) {
+      const hasOlder = keyed.allowed.some(
+        (candidate) => candidate.target === target && isInstalled(actual, candidate),
+      );
       if (isHolding && hasOlder) choice.isHeld = true;
       else choice.add.push({ name, association: newest.association });
       continue;
     }
-    if (isDrawn) choice.lostCount += 1;
+    if (isOwnGeneration) choice.lostCount += 1;
     // Wait until the managers have confirmed this node's newest key generation before requesting another one.
-    const isUnderWay =
-      memory.drawn !== undefined && !byGeneration.some((one) => one.generation === memory.drawn);
-    if (!isUnderWay) choice.isGenerationWanted = true;
+    const isUnconfirmed =
+      sender.drawn !== undefined &&
+      !byGeneration.some((candidate) => candidate.generation === sender.drawn);
+    if (!isUnconfirmed) choice.isGenerationWanted = true;
   }
   return choice;
 }
@@ -200,10 +205,10 @@ export function chooseOutbound(
 export type EncryptionSteps = DeviceSteps & { isLinkNew: boolean };
 
 /**
- * Returns the commands that turn the kernel's encryption state (`found`) into the desired state (`plan`). Outbound
+ * Returns the commands that turn the kernel's encryption state (`actual`) into the desired state (`plan`). Outbound
  * security associations are only removed here; `outboundLines` creates them.
  */
-export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): EncryptionSteps {
+export function diffEncryption(plan: EncryptionPlan, actual: EncryptionState): EncryptionSteps {
   const steps: EncryptionSteps = {
     ip: [],
     bridge: [],
@@ -216,44 +221,45 @@ export function diffEncryption(plan: EncryptionPlan, found: EncryptionState): En
   const policies = new Map(plan.policies.map((policy) => [policyKey(policy), policyLine(policy)]));
   const policyChanges = compareLines(
     policies,
-    found.policies,
+    actual.policies,
     (line) => steps.ip.push(`xfrm policy update ${line}`),
     (_key, line) => steps.ipLast.push(policyRemoval(line)),
   );
   const { link, addresses, peers } = plan;
-  const wanted = desiredDevice(ENCRYPTED_DEVICE, {
+  const desired = desiredDevice(ENCRYPTED_DEVICE, {
     link,
     addresses,
     neighbours: peers,
     forwarding: peers,
   });
-  steps.isLinkNew = diffDevice({ name: ENCRYPTED_DEVICE, link }, wanted, found, steps);
-  countDrift(steps.counts, "ipsec", policyChanges + diffAssociations(plan, found, steps));
+  steps.isLinkNew = diffDevice({ name: ENCRYPTED_DEVICE, link }, desired, actual, steps);
+  countDrift(steps.counts, "ipsec", policyChanges + diffAssociations(plan, actual, steps));
   return steps;
 }
 
 function diffAssociations(
   { keyed }: EncryptionPlan,
-  found: EncryptionState,
+  actual: EncryptionState,
   steps: EncryptionSteps,
 ): number {
   if (!keyed) return 0;
   let changes = 0;
-  const known = new Set<string>();
-  for (const one of [...keyed.inbound, ...keyed.allowed]) known.add(associationKey(one));
-  for (const one of keyed.inbound) {
-    if (isThere(found.associations, one)) continue;
+  const desiredKeys = new Set<string>();
+  for (const association of [...keyed.inbound, ...keyed.allowed])
+    desiredKeys.add(associationKey(association));
+  for (const association of keyed.inbound) {
+    if (isInstalled(actual.associations, association)) continue;
     changes += 1;
     // The security association exists with a wrong key and cannot decrypt traffic, so replace it.
-    if (found.associations.has(associationKey(one))) {
-      steps.ip.push(`xfrm state delete ${associationName(one)}`);
+    if (actual.associations.has(associationKey(association))) {
+      steps.ip.push(`xfrm state delete ${associationName(association)}`);
     }
-    steps.ip.push(associationLine(one));
+    steps.ip.push(associationLine(association));
   }
-  for (const [key, one] of found.associations) {
-    if (known.has(key)) continue;
+  for (const [key, association] of actual.associations) {
+    if (desiredKeys.has(key)) continue;
     changes += 1;
-    steps.ipLast.push(`xfrm state delete ${associationName(one)}`);
+    steps.ipLast.push(`xfrm state delete ${associationName(association)}`);
   }
   return changes;
 }
@@ -270,10 +276,12 @@ export function outboundLines(choice: OutboundChoice): string[] {
  * Returns the commands that remove all encryption objects. The VXLAN device goes first, so that it never runs without
  * its IPsec policies.
  */
-export function removalLines(found: Pick<EncryptionState, "policies" | "associations">): string[] {
+export function removalLines(actual: Pick<EncryptionState, "policies" | "associations">): string[] {
   return [
     `link del ${ENCRYPTED_DEVICE}`,
-    ...[...found.associations.values()].map((one) => `xfrm state delete ${associationName(one)}`),
-    ...[...found.policies.values()].map((line) => policyRemoval(line)),
+    ...[...actual.associations.values()].map(
+      (association) => `xfrm state delete ${associationName(association)}`,
+    ),
+    ...[...actual.policies.values()].map((line) => policyRemoval(line)),
   ];
 }

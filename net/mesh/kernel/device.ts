@@ -53,8 +53,8 @@ export function desiredDevice(device: string, plan: DevicePlan): DeviceState {
     link: linkIdentity(link),
     mtu: link.mtu,
     addresses: new Map(addresses.map((address) => [address, address])),
-    neighbours: new Map(neighbours.map((one) => [one.address, neighbourLine(one, device)])),
-    forwarding: new Map(forwarding.map((one) => [one.mac, fdbLine(one, device)])),
+    neighbours: new Map(neighbours.map((entry) => [entry.address, neighbourLine(entry, device)])),
+    forwarding: new Map(forwarding.map((entry) => [entry.mac, fdbLine(entry, device)])),
   };
 }
 
@@ -79,30 +79,30 @@ export function observedDevice(
 }
 
 /**
- * Appends to `steps` the commands that turn the VXLAN device's actual state (`found`) into the desired state
- * (`wanted`). Returns true if the device is recreated, which removes all routes and other objects attached to it.
+ * Appends to `steps` the commands that turn the VXLAN device's actual state into the desired state. Returns true if the
+ * device is recreated, which removes all routes and other objects attached to it.
  */
 export function diffDevice(
   { name, link }: { name: string; link: MeshLink },
-  wanted: DeviceState,
-  found: DeviceState,
+  desired: DeviceState,
+  actual: DeviceState,
   steps: DeviceSteps,
 ): boolean {
-  const isNew = found.link !== wanted.link;
+  const isNew = actual.link !== desired.link;
   if (isNew) {
     countDrift(steps.counts, "link", 1);
     steps.ip.push(`link del ${name}`, `link add ${linkLine(link, name)}`, `link set ${name} up`);
-  } else if (found.mtu !== wanted.mtu) {
+  } else if (actual.mtu !== desired.mtu) {
     countDrift(steps.counts, "link", 1);
-    steps.ip.push(`link set ${name} mtu ${wanted.mtu}`);
+    steps.ip.push(`link set ${name} mtu ${desired.mtu}`);
   }
   const compare = (
     kind: DriftKind,
-    of: "addresses" | "neighbours" | "forwarding",
+    field: "addresses" | "neighbours" | "forwarding",
     put: (line: string) => void,
     remove: (key: string) => void,
   ) => {
-    const changes = compareLines(wanted[of], isNew ? new Map() : found[of], put, remove);
+    const changes = compareLines(desired[field], isNew ? new Map() : actual[field], put, remove);
     // Count a recreated device as one repair, not one for each of its entries.
     if (!isNew) countDrift(steps.counts, kind, changes);
   };

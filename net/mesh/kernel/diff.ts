@@ -78,8 +78,8 @@ export function desiredRouting(plan: MeshPlan): RoutingState {
 }
 
 /**
- * Strips the routes and proxy NDP entries that the old and new desired states have in common, so that only the
- * differences are compared. In a large cluster nearly all entries are unchanged.
+ * Removes the routes and proxy NDP entries that are the same in `before` and `after`, so that only the differences need
+ * to be compared. In a large cluster nearly all entries are unchanged.
  */
 export function changedRouting(
   before: MeshPlan,
@@ -93,14 +93,14 @@ export function changedRouting(
   const left = { ...before, routes: oldRoutes };
   const plan = { ...after, routes };
   if (before.ipv6 && after.ipv6) {
-    const [old6, now6] = differenceOf(before.ipv6.routes, after.ipv6.routes, isSameRoute);
+    const [old6, new6] = differenceOf(before.ipv6.routes, after.ipv6.routes, isSameRoute);
     const [oldProxies, proxies] = differenceOf(
       before.ipv6.proxies,
       after.ipv6.proxies,
       isSameProxy,
     );
     left.ipv6 = { ...before.ipv6, routes: old6, proxies: oldProxies };
-    plan.ipv6 = { ...after.ipv6, routes: now6, proxies };
+    plan.ipv6 = { ...after.ipv6, routes: new6, proxies };
   }
   return { plan, found: desiredRouting(left) };
 }
@@ -141,11 +141,11 @@ export function observedAddresses6(interfaces: Interface[]): Map<string, string>
 }
 
 /**
- * Returns the commands that turn the actual routing state (`found`) into the desired state (`plan`). If the VXLAN
- * device is recreated, its routes and neighbours are added again.
+ * Returns the commands that turn the actual routing state into the desired state (`plan`). If the VXLAN device is
+ * recreated, its routes and neighbours are added again.
  */
-export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
-  const wanted = desiredRouting(plan);
+export function diffRouting(plan: MeshPlan, actual: RoutingState): RoutingSteps {
+  const desired = desiredRouting(plan);
   const steps: RoutingSteps = {
     ip: [],
     bridge: [],
@@ -155,7 +155,7 @@ export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
     ip6Last: [],
     counts: {},
   };
-  const isLinkNew = diffDevice({ name: MESH_DEVICE, link: plan.link }, wanted, found, steps);
+  const isLinkNew = diffDevice({ name: MESH_DEVICE, link: plan.link }, desired, actual, steps);
   const compare = (
     kind: DriftKind,
     want: Map<string, string>,
@@ -163,27 +163,27 @@ export function diffRouting(plan: MeshPlan, found: RoutingState): RoutingSteps {
     put: (line: string) => void,
     remove: (key: string) => void,
   ) => {
-    const isKept = !isLinkNew || kind === "rule" || kind === "proxy";
-    const changes = compareLines(want, isKept ? have : new Map(), put, remove);
-    if (isKept) countDrift(steps.counts, kind, changes);
+    const isUnaffected = !isLinkNew || kind === "rule" || kind === "proxy";
+    const changes = compareLines(want, isUnaffected ? have : new Map(), put, remove);
+    if (isUnaffected) countDrift(steps.counts, kind, changes);
   };
   compare(
     "route",
-    wanted.routes,
-    found.routes,
+    desired.routes,
+    actual.routes,
     (line) => steps.ip.push(`route replace ${line}`),
     (key) => steps.ipLast.push(`route del ${key} proto ${ROUTE_PROTOCOL}`),
   );
   compare(
     "rule",
-    wanted.rules,
-    found.rules,
+    desired.rules,
+    actual.rules,
     (line) => steps.ip.push(`rule add ${line}`),
     (key) => steps.ipLast.push(`rule del ${key}`),
   );
-  if (!wanted.six && !found.six) return steps;
-  const want = wanted.six ?? emptyState6();
-  const have = found.six ?? emptyState6();
+  if (!desired.six && !actual.six) return steps;
+  const want = desired.six ?? emptyState6();
+  const have = actual.six ?? emptyState6();
   compare(
     "address",
     want.addresses,
@@ -235,16 +235,16 @@ function emptyState6(): RoutingState6 {
 }
 
 /**
- * Returns the sysctls that need writing, as `key=value`. Keys missing from `found` do not exist in this kernel and are
- * skipped.
+ * Returns the sysctls that need writing, as `key=value`. A key that is missing from `actual` does not exist in this
+ * kernel and is skipped.
  */
 export function diffSysctls(
-  wanted: MeshSysctl[],
-  found: Map<string, number>,
+  desired: MeshSysctl[],
+  actual: Map<string, number>,
 ): { line: string; device: string | undefined }[] {
-  return wanted
+  return desired
     .filter(({ key, value, isMinimum, from }) => {
-      const current = found.get(key);
+      const current = actual.get(key);
       if (current === undefined || (from !== undefined && current !== from)) return false;
       return isMinimum ? current < value : current !== value;
     })

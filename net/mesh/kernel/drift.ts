@@ -25,7 +25,7 @@ export function countDrift(counts: DriftCounts, kind: DriftKind, number: number)
 
 /** Adds `more` to `counts`. */
 export function addCounts(counts: DriftCounts, more: DriftCounts): void {
-  // Object.entries loses the key type.
+  // The cast is needed because Object.entries types the keys as strings.
   for (const [kind, count] of Object.entries(more) as [DriftKind, number][]) {
     countDrift(counts, kind, count);
   }

@@ -114,17 +114,17 @@ const ACCEPT_TUNNELS = `-i ${MESH_DEVICE_PREFIX}+ -j ACCEPT`;
  */
 export function planRaw(output: string): string[][] {
   const rules = parseChains(output).chains.get("PREROUTING") ?? [];
-  const place = rules.indexOf(ACCEPT_TUNNELS);
+  const position = rules.indexOf(ACCEPT_TUNNELS);
   const firstDrop = rules.findIndex((rule) => rule.endsWith("-j DROP"));
-  if (place !== -1 && (firstDrop === -1 || place < firstDrop)) return [];
-  const words = ACCEPT_TUNNELS.split(" ");
+  if (position !== -1 && (firstDrop === -1 || position < firstDrop)) return [];
+  const ruleArgs = ACCEPT_TUNNELS.split(" ");
   const add =
     firstDrop === -1
-      ? ["-A", "PREROUTING", ...words]
-      : ["-I", "PREROUTING", String(firstDrop + 1), ...words];
+      ? ["-A", "PREROUTING", ...ruleArgs]
+      : ["-I", "PREROUTING", String(firstDrop + 1), ...ruleArgs];
   // Delete the old rule before adding the new one. The two are identical and iptables deletes the first match, which
   // would be the new rule.
-  return place === -1 ? [add] : [["-D", "PREROUTING", ...words], add];
+  return position === -1 ? [add] : [["-D", "PREROUTING", ...ruleArgs], add];
 }
 
 /** Returns the commands that remove the ACCEPT rule that `planRaw` adds. */
@@ -189,11 +189,11 @@ function userChainCommands(chains: Chains): string[][] {
   if (old.length !== USER_RULES.length || !Bun.deepEquals(last, USER_RULES)) {
     // Append the new rules first (rule numbers start at 1), then delete the old copies. If two rules are identical,
     // iptables deletes the first one, which is the old copy.
-    for (const [place, rule] of USER_RULES.entries()) {
+    for (const [position, rule] of USER_RULES.entries()) {
       run(
         end === rules.length
           ? `-A ${USER_CHAIN} ${rule}`
-          : `-I ${USER_CHAIN} ${end + place + 1} ${rule}`,
+          : `-I ${USER_CHAIN} ${end + position + 1} ${rule}`,
       );
     }
     for (const rule of old) run(`-D ${USER_CHAIN} ${rule}`);
@@ -204,12 +204,12 @@ function userChainCommands(chains: Chains): string[][] {
   const first = endsEarly ? [jump, ...USER_RULES] : [jump];
   // Also look for duplicates further down FORWARD. Docker moves the jump to DOCKER-USER in two steps, and a repair
   // between those steps can leave a second copy.
-  const isPlaced = (rule: string) => rule === jump || USER_RULES.includes(rule);
-  const isAsWanted =
+  const isOwnRule = (rule: string) => rule === jump || USER_RULES.includes(rule);
+  const isCorrect =
     Bun.deepEquals(forward.slice(0, first.length), first) &&
-    !forward.slice(first.length).some(isPlaced);
-  if (!isAsWanted) {
-    for (const rule of forward.filter(isPlaced)) run(`-D FORWARD ${rule}`);
+    !forward.slice(first.length).some(isOwnRule);
+  if (!isCorrect) {
+    for (const rule of forward.filter(isOwnRule)) run(`-D FORWARD ${rule}`);
     for (const rule of first.toReversed()) run(`-I FORWARD 1 ${rule}`);
   }
   return [...commands, ...standbyCommands(chains, endsEarly)];
@@ -229,11 +229,11 @@ function standbyCommands(chains: Chains, endsEarly: boolean): string[][] {
   const lines: string[] = [];
   // With an early RETURN, FORWARD already has the accept rules, and a second jump would repeat the filters.
   const wanted = endsEarly ? [] : STANDBY_JUMPS;
-  const found = (chains.get("FORWARD") ?? []).filter((rule) => STANDBY_JUMPS.includes(rule));
+  const existing = (chains.get("FORWARD") ?? []).filter((rule) => STANDBY_JUMPS.includes(rule));
   // The position is not enforced, because Docker inserts the rules of every new bridge ahead of these.
-  if (!Bun.deepEquals(found, wanted)) {
-    lines.push(...found.map((rule) => `-D FORWARD ${rule}`));
-    lines.push(...wanted.map((rule, place) => `-I FORWARD ${place + 2} ${rule}`));
+  if (!Bun.deepEquals(existing, wanted)) {
+    lines.push(...existing.map((rule) => `-D FORWARD ${rule}`));
+    lines.push(...wanted.map((rule, position) => `-I FORWARD ${position + 2} ${rule}`));
   }
   const isolation = chains.get(ISOLATION_CHAIN);
   // Docker 28 and later, which have DOCKER-FORWARD, do not reorder FORWARD for a new network.
@@ -242,7 +242,7 @@ function standbyCommands(chains: Chains, endsEarly: boolean): string[][] {
     const own = isolation.filter(isStandbyRule);
     if (own.length !== first.length || !Bun.deepEquals(isolation.slice(0, own.length), first)) {
       lines.push(...own.map((rule) => `-D ${ISOLATION_CHAIN} ${rule}`));
-      lines.push(...first.map((rule, place) => `-I ${ISOLATION_CHAIN} ${place + 1} ${rule}`));
+      lines.push(...first.map((rule, position) => `-I ${ISOLATION_CHAIN} ${position + 1} ${rule}`));
     }
   }
   return lines.map((line) => line.split(" "));
@@ -262,12 +262,12 @@ function acceptCommands(
    * Rules that are obsolete, or that only some configurations need. They are deleted unless they are also in
    * `ours`.
    */
-  passing: readonly string[] = [],
+  optional: readonly string[] = [],
 ): string[][] {
-  const found = chains.get(chain) ?? [];
-  const isOver = (rule: string) => passing.includes(rule) && !ours.includes(rule);
-  const rules = found.filter((rule) => !isOver(rule));
-  const removal = found.filter(isOver).map((rule) => `-D ${chain} ${rule}`.split(" "));
+  const existing = chains.get(chain) ?? [];
+  const isObsolete = (rule: string) => optional.includes(rule) && !ours.includes(rule);
+  const rules = existing.filter((rule) => !isObsolete(rule));
+  const removal = existing.filter(isObsolete).map((rule) => `-D ${chain} ${rule}`.split(" "));
   const isOurs = (rule: string) => ours.includes(rule) || / -j S[HI]-/.test(rule);
   if (policies.get(chain) === "ACCEPT" && rules.every(isOurs)) return removal;
   // Only ensure that the rules exist. Enforcing their position would fight with other firewall tools.

@@ -32,7 +32,7 @@ const VERDICT_CHAIN = 2;
  */
 const CHAINS_MAX = 65_536;
 /** Yield to the event loop after this many chains, which take about 5 ms. */
-const CHAINS_AT_ONCE = 64;
+const CHAINS_PER_YIELD = 64;
 
 /** A rule's packet counter and the chain that it jumps to. */
 export type CountedRule = { packets: number; target: string };
@@ -75,7 +75,7 @@ export async function readChainCounts(
     if (seen.size > CHAINS_MAX) return undefined;
     sequence += 1;
     // Yield, so that a long traversal does not delay mesh updates.
-    if (sequence % CHAINS_AT_ONCE === 0) await new Promise((resolve) => setImmediate(resolve));
+    if (sequence % CHAINS_PER_YIELD === 0) await new Promise((resolve) => setImmediate(resolve));
     const rules = listRules(socket, family, chain, sequence);
     if (!rules) return undefined;
     for (const { packets, target } of rules) {
@@ -102,11 +102,11 @@ function listRules(
   socket.send(netlinkMessage({ type: GET_RULE, flags, sequence, body }));
   const rules: CountedRule[] = [];
   for (;;) {
-    for (const answer of socket.receive()) {
-      if (answer.sequence !== sequence) continue;
-      if (answer.type === NLMSG_DONE) return rules;
-      if (answer.type === NLMSG_ERROR) return errorNumber(answer) === 0 ? rules : undefined;
-      const rule = parseCountedRule(answer.payload.subarray(4));
+    for (const response of socket.receive()) {
+      if (response.sequence !== sequence) continue;
+      if (response.type === NLMSG_DONE) return rules;
+      if (response.type === NLMSG_ERROR) return errorNumber(response) === 0 ? rules : undefined;
+      const rule = parseCountedRule(response.payload.subarray(4));
       if (rule) rules.push(rule);
     }
   }

@@ -14,11 +14,11 @@ export function addressLine6({ address, prefixLength, device }: MeshAddress6): s
 /** Returns the arguments of `ip -6 route`. Unlike IPv4 routes, these have no scope. */
 export function routeLine6(route: MeshRoute): string {
   const kind = route.isLocal ? "local " : "";
-  const way = route.via === undefined ? "" : ` via ${route.via}`;
+  const via = route.via === undefined ? "" : ` via ${route.via}`;
   const onlink = route.via === undefined ? "" : " onlink";
   const source = route.source === undefined ? "" : ` src ${route.source}`;
   return (
-    `${kind}${route.destination}${way} dev ${route.device ?? MESH_DEVICE}${onlink}${source} ` +
+    `${kind}${route.destination}${via} dev ${route.device ?? MESH_DEVICE}${onlink}${source} ` +
     `table ${route.table} proto ${ROUTE_PROTOCOL}`
   );
 }

@@ -28,8 +28,8 @@ import {
 import type { Family } from "../plan/plan.ts";
 
 /**
- * The IPVS persistence mask that matches a single client address. It is a netmask for IPv4 and a prefix length for
- * IPv6.
+ * The IPVS persistence mask that matches a single client address. IPVS expects a netmask for IPv4, and a prefix length
+ * for IPv6.
  */
 const CLIENT_MASK: Record<Family, number> = { ipv4: 0xffff_ffff, ipv6: 128 };
 const GENL_ID_CTRL = 16;
@@ -167,26 +167,26 @@ export function openIpvs(namespacePath?: string): Ipvs {
   const socket = openNetlink(NETLINK_GENERIC, namespacePath);
   let sequence = 0;
 
-  const fail = (what: string): never => {
-    throw new ClusterError("unavailable", `Failed to configure IPVS: ${what}`);
+  const fail = (reason: string): never => {
+    throw new ClusterError("unavailable", `Failed to configure IPVS: ${reason}`);
   };
   /** Sends a request and returns the attributes of each response. */
-  const ask = (type: number, command: number, flags: number, attributes: Buffer) => {
+  const request = (type: number, command: number, flags: number, attributes: Buffer) => {
     sequence += 1;
     const body = genericBody(command, attributes);
     socket.send(netlinkMessage({ type, flags: NLM_F_REQUEST | flags, sequence, body }));
-    const found: Map<number, Buffer>[] = [];
+    const results: Map<number, Buffer>[] = [];
     for (;;) {
-      for (const answer of socket.receive()) {
-        if (answer.sequence !== sequence) continue;
-        if (answer.type === NLMSG_DONE) return found;
-        if (answer.type === NLMSG_ERROR) {
-          const error = errorNumber(answer);
+      for (const response of socket.receive()) {
+        if (response.sequence !== sequence) continue;
+        if (response.type === NLMSG_DONE) return results;
+        if (response.type === NLMSG_ERROR) {
+          const error = errorNumber(response);
           if (error !== 0) fail(`command ${command} returned errno ${error}`);
-          return found;
+          return results;
         }
-        found.push(parseAttributes(answer.payload.subarray(4)));
-        if ((flags & NLM_F_DUMP) === 0) return found;
+        results.push(parseAttributes(response.payload.subarray(4)));
+        if ((flags & NLM_F_DUMP) === 0) return results;
       }
     }
   };
@@ -194,9 +194,9 @@ export function openIpvs(namespacePath?: string): Ipvs {
   let family: number;
   try {
     const name = attribute(CTRL_ATTR_FAMILY_NAME, Buffer.from("IPVS\0"));
-    const [answer] = ask(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, 0, name);
+    const [response] = request(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, 0, name);
     family =
-      answer?.get(CTRL_ATTR_FAMILY_ID)?.readUInt16LE(0) ??
+      response?.get(CTRL_ATTR_FAMILY_ID)?.readUInt16LE(0) ??
       fail("the IPVS netlink family was not found");
   } catch {
     socket.close();
@@ -207,13 +207,14 @@ export function openIpvs(namespacePath?: string): Ipvs {
   }
 
   return {
-    services: (wanted) =>
-      ask(family, CMD.getService, NLM_F_DUMP, none).flatMap((answer) => {
-        const service = parseAttributes(answer.get(ATTR.service) ?? none);
+    services: (addressFamily) =>
+      request(family, CMD.getService, NLM_F_DUMP, none).flatMap((response) => {
+        const service = parseAttributes(response.get(ATTR.service) ?? none);
         const mark = service.get(SERVICE.mark)?.readUInt32LE(0) ?? 0;
         // Shoal's marks have bit 30 set and bit 31 clear. Other services belong to other software.
         if (mark >>> 30 !== IPVS_MARK >>> 30) return [];
-        if (service.get(SERVICE.family)?.readUInt16LE(0) !== ADDRESS_FAMILY[wanted]) return [];
+        if (service.get(SERVICE.family)?.readUInt16LE(0) !== ADDRESS_FAMILY[addressFamily])
+          return [];
         const long = parseAttributes(service.get(SERVICE.stats64) ?? none).get(STATS.connections);
         const short = parseAttributes(service.get(SERVICE.stats) ?? none).get(STATS.connections);
         return [
@@ -226,21 +227,26 @@ export function openIpvs(namespacePath?: string): Ipvs {
           },
         ];
       }),
-    targets: (wanted, mark) => {
-      const found = new Map<string, number>();
-      const answers = ask(family, CMD.getTarget, NLM_F_DUMP, serviceAttribute(wanted, mark));
-      for (const answer of answers) {
-        const target = parseAttributes(answer.get(ATTR.target) ?? none);
+    targets: (addressFamily, mark) => {
+      const results = new Map<string, number>();
+      const responses = request(
+        family,
+        CMD.getTarget,
+        NLM_F_DUMP,
+        serviceAttribute(addressFamily, mark),
+      );
+      for (const response of responses) {
+        const target = parseAttributes(response.get(ATTR.target) ?? none);
         const bytes = target.get(TARGET.address) ?? Buffer.alloc(16);
-        const digits = bytes.toString("hex", 0, syntaxOf(wanted).bits / 8);
+        const digits = bytes.toString("hex", 0, syntaxOf(addressFamily).bits / 8);
         const port = target.get(TARGET.port)?.readUInt16BE(0) ?? 0;
         const weight = target.get(TARGET.weight)?.readUInt32LE(0) ?? 0;
         const isNat = (target.get(TARGET.method)?.readUInt32LE(0) ?? 0) === METHOD_NAT;
         // Report the impossible weight -1 for a target that does not use NAT forwarding, so that it differs from the
         // desired state and is rewritten.
-        found.set(`${formatDigits(wanted, digits)} ${port}`, isNat ? weight : -1);
+        results.set(`${formatDigits(addressFamily, digits)} ${port}`, isNat ? weight : -1);
       }
-      return found;
+      return results;
     },
     execute: (commands) => {
       for (let start = 0; start < commands.length; start += BATCH) {
@@ -249,34 +255,34 @@ export function openIpvs(namespacePath?: string): Ipvs {
         sequence += batch.length;
         socket.send(
           Buffer.concat(
-            batch.map((command, place) =>
+            batch.map((command, index) =>
               netlinkMessage({
                 type: family,
                 flags: NLM_F_REQUEST | NLM_F_ACK,
-                sequence: first + place,
+                sequence: first + index,
                 body: genericBody(CMD[command.kind], encodeIpvsCommand(command)),
               }),
             ),
           ),
         );
-        let refused = "";
-        let left = batch.length;
-        while (left > 0) {
-          for (const answer of socket.receive()) {
-            if (answer.type !== NLMSG_ERROR || answer.sequence < first) continue;
-            left -= 1;
-            const error = errorNumber(answer);
-            if (error !== 0 && refused === "") {
-              refused = `${JSON.stringify(batch[answer.sequence - first])} returned errno ${error}`;
+        let firstError = "";
+        let remaining = batch.length;
+        while (remaining > 0) {
+          for (const response of socket.receive()) {
+            if (response.type !== NLMSG_ERROR || response.sequence < first) continue;
+            remaining -= 1;
+            const error = errorNumber(response);
+            if (error !== 0 && firstError === "") {
+              firstError = `${JSON.stringify(batch[response.sequence - first])} returned errno ${error}`;
             }
           }
         }
-        if (refused !== "") fail(refused);
+        if (firstError !== "") fail(firstError);
       }
     },
     timeouts: () => {
-      const [answer] = ask(family, CMD.getConfig, 0, none);
-      const read = (type: number) => answer?.get(type)?.readUInt32LE(0) ?? 0;
+      const [response] = request(family, CMD.getConfig, 0, none);
+      const read = (type: number) => response?.get(type)?.readUInt32LE(0) ?? 0;
       return {
         tcpS: read(ATTR.timeoutTcp),
         finS: read(ATTR.timeoutFin),
@@ -289,7 +295,7 @@ export function openIpvs(namespacePath?: string): Ipvs {
         u32Attribute(ATTR.timeoutFin, finS),
         u32Attribute(ATTR.timeoutUdp, udpS),
       ]);
-      ask(family, CMD.setConfig, NLM_F_ACK, body);
+      request(family, CMD.setConfig, NLM_F_ACK, body);
     },
     close: socket.close,
   };

@@ -44,9 +44,9 @@ const FLAG_HASH_FALLBACK = 0x8;
 const PERSISTENCE_S = 10_800;
 
 /** Weighted least connections. */
-const BY_LOAD: IpvsScheduling = { scheduler: "wlc", flags: 0, timeoutS: 0 };
+const LEAST_CONNECTIONS: IpvsScheduling = { scheduler: "wlc", flags: 0, timeoutS: 0 };
 /** Round robin, which gives tests a predictable order. */
-const IN_TURN: IpvsScheduling = { scheduler: "rr", flags: 0, timeoutS: 0 };
+const ROUND_ROBIN: IpvsScheduling = { scheduler: "rr", flags: 0, timeoutS: 0 };
 export const BY_CLIENT: Record<IpvsAffinity, IpvsScheduling> = {
   hash: { scheduler: "mh", flags: FLAG_HASH_FALLBACK, timeoutS: 0 },
   persistence: { scheduler: "wlc", flags: FLAG_PERSISTENT, timeoutS: PERSISTENCE_S },
@@ -63,7 +63,7 @@ export function ipvsMarks(ipv4: FilterPlan): (virtualIp: VirtualIp) => number | 
   const key = ({ serviceId, bridge }: VirtualIp) => `${serviceId} ${bridge}`;
   return (virtualIp) => {
     if (!virtualIp.address.includes(":")) return ipvsAddressMark(virtualIp.address);
-    marks ??= new Map(ipv4.virtualIps.map((one) => [key(one), ipvsAddressMark(one.address)]));
+    marks ??= new Map(ipv4.virtualIps.map((entry) => [key(entry), ipvsAddressMark(entry.address)]));
     return marks.get(key(virtualIp));
   };
 }
@@ -74,7 +74,7 @@ export function renderIpvs(
   markOf: (virtualIp: VirtualIp) => number | undefined = ipvsMarks(plan),
   affinity: IpvsAffinity = "hash",
 ): Map<number, IpvsService> {
-  const evenly = plan.balance === "increment" ? IN_TURN : BY_LOAD;
+  const defaultScheduling = plan.balance === "increment" ? ROUND_ROBIN : LEAST_CONNECTIONS;
   const services = new Map<number, IpvsService>();
   const add = (
     mark: number,
@@ -84,7 +84,11 @@ export function renderIpvs(
     const targets = new Map<string, number>();
     for (const address of entry.unready) targets.set(`${address} ${port}`, 0);
     for (const address of entry.targets) targets.set(`${address} ${port}`, 1);
-    services.set(mark, { mark, ...(entry.hasAffinity ? BY_CLIENT[affinity] : evenly), targets });
+    services.set(mark, {
+      mark,
+      ...(entry.hasAffinity ? BY_CLIENT[affinity] : defaultScheduling),
+      targets,
+    });
   };
   for (const virtualIp of plan.virtualIps) {
     const mark = markOf(virtualIp);
@@ -109,16 +113,17 @@ export function diffIpvs(
     const old = before.get(mark);
     if (old === service) continue;
     const { scheduler, flags, timeoutS, targets } = service;
-    const isScheduledSo =
+    const isSameScheduling =
       old?.scheduler === scheduler && old.flags === flags && old.timeoutS === timeoutS;
-    if (!isScheduledSo) {
+    if (!isSameScheduling) {
       const kind = old ? "set-service" : "add-service";
       commands.push({ kind, family, mark, scheduler, flags, timeoutS });
     }
     for (const [target, weight] of targets) {
-      const had = old?.targets.get(target);
-      if (had === undefined) commands.push({ kind: "add-target", family, mark, target, weight });
-      else if (had !== weight) {
+      const oldWeight = old?.targets.get(target);
+      if (oldWeight === undefined)
+        commands.push({ kind: "add-target", family, mark, target, weight });
+      else if (oldWeight !== weight) {
         commands.push({ kind: "set-target", family, mark, target, weight });
       }
     }

@@ -81,16 +81,16 @@ export function netlinkMessage(message: {
 
 /** Parses attributes in order, ignoring a truncated last attribute. */
 export function attributeList(bytes: Buffer): { type: number; value: Buffer }[] {
-  const found: { type: number; value: Buffer }[] = [];
+  const attributes: { type: number; value: Buffer }[] = [];
   let offset = 0;
   while (offset + 4 <= bytes.length) {
     const length = bytes.readUInt16LE(offset);
     if (length < 4 || offset + length > bytes.length) break;
     const type = bytes.readUInt16LE(offset + 2) & ATTR_TYPE_MASK;
-    found.push({ type, value: bytes.subarray(offset + 4, offset + length) });
+    attributes.push({ type, value: bytes.subarray(offset + 4, offset + length) });
     offset += (length + 3) & ~3;
   }
-  return found;
+  return attributes;
 }
 
 /** Parses attributes into a map by type. If a type repeats, the last value wins. */
@@ -102,24 +102,24 @@ export type NetlinkResponse = { type: number; sequence: number; payload: Buffer 
 
 /** Parses the messages in a datagram, ignoring a truncated last message. */
 export function parseMessages(bytes: Buffer): NetlinkResponse[] {
-  const answers: NetlinkResponse[] = [];
+  const responses: NetlinkResponse[] = [];
   let offset = 0;
   while (offset + HEADER_BYTES <= bytes.length) {
     const length = bytes.readUInt32LE(offset);
     if (length < HEADER_BYTES || offset + length > bytes.length) break;
-    answers.push({
+    responses.push({
       type: bytes.readUInt16LE(offset + 4),
       sequence: bytes.readUInt32LE(offset + 8),
       payload: Buffer.from(bytes.subarray(offset + HEADER_BYTES, offset + length)),
     });
     offset += (length + 3) & ~3;
   }
-  return answers;
+  return responses;
 }
 
 /** Returns the errno of an NLMSG_ERROR message. 0 acknowledges success. */
-export function errorNumber(answer: NetlinkResponse): number {
-  return -answer.payload.readInt32LE(0);
+export function errorNumber(response: NetlinkResponse): number {
+  return -response.payload.readInt32LE(0);
 }
 
 export type NetlinkSocket = {
@@ -175,8 +175,8 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
   timeout.writeBigInt64LE(BigInt(RECEIVE_TIMEOUT_S));
   c.setsockopt(socket, SOL_SOCKET, SO_RCVTIMEO, ptr(timeout), timeout.length);
   // Omit the request from error responses, which could otherwise overflow the receive buffer.
-  const yes = Buffer.from([1, 0, 0, 0]);
-  c.setsockopt(socket, SOL_NETLINK, NETLINK_CAP_ACK, ptr(yes), yes.length);
+  const enabled = Buffer.from([1, 0, 0, 0]);
+  c.setsockopt(socket, SOL_NETLINK, NETLINK_CAP_ACK, ptr(enabled), enabled.length);
   const received = Buffer.alloc(RECEIVE_BYTES);
   return {
     send: (bytes) => {
@@ -201,35 +201,35 @@ export function openNetlink(protocol: number, namespacePath?: string): NetlinkSo
 }
 
 /**
- * Calls `make` inside another network namespace, then switches the thread back. A socket created by `make` stays in
+ * Calls `create` inside another network namespace, then switches the thread back. A socket created by `create` stays in
  * that namespace.
  * @throws {ClusterError} with code `unavailable` if the namespace cannot be entered.
  */
-export function inNamespace(path: string, make: () => number): number {
+export function inNamespace(path: string, create: () => number): number {
   const { setns } = (libc ??= loadLibc());
-  const home = openNamespace("/proc/thread-self/ns/net");
+  const original = openNamespace("/proc/thread-self/ns/net");
   try {
-    const there = openNamespace(path);
+    const target = openNamespace(path);
     try {
-      if (setns(there, CLONE_NEWNET) !== 0) {
+      if (setns(target, CLONE_NEWNET) !== 0) {
         throw new ClusterError(
           "unavailable",
           `Cannot enter network namespace ${path}: run the agent as root`,
         );
       }
       try {
-        return make();
+        return create();
       } finally {
         assert(
-          setns(home, CLONE_NEWNET) === 0,
+          setns(original, CLONE_NEWNET) === 0,
           "Failed to return the thread to its original network namespace",
         );
       }
     } finally {
-      closeSync(there);
+      closeSync(target);
     }
   } finally {
-    closeSync(home);
+    closeSync(original);
   }
 }
 

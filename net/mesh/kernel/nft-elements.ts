@@ -11,8 +11,8 @@ import { PROTOCOL_NUMBERS } from "../plan/names.ts";
 import type { Family } from "../plan/plan.ts";
 
 /**
- * The type of a field in an nftables set element. A field of type `turn` holds the index of the task that a
- * load-balancing rule has picked.
+ * The type of a field in an nftables set element. The type `turn` is a number that selects one of a service's tasks: a
+ * load-balancing rule generates the number and looks it up in a map.
  */
 export type NftField =
   | "address"
@@ -46,15 +46,18 @@ export type NftElementChange = {
   elements: readonly NftElement[];
 };
 
-const JOINT = " . ";
+const SEPARATOR = " . ";
 const DEVICE_BYTES = 16;
 /**
- * An nft expression that is used with `typeof` to declare the type of a target task index. Its range is large enough
- * for any index.
+ * The nft expression that declares, through `typeof`, the type of a map key that selects one of a service's tasks. Its
+ * range is large enough for any number of tasks.
  */
 const TARGET_INDEX_EXPRESSION = "numgen random mod 65536";
 
-/** Returns a field's `nft` syntax. Some fields have only a type name, and some only an expression for `typeof`. */
+/**
+ * Returns the `nft` syntax that declares a field: its type name, and an expression for use with `typeof`. Some fields
+ * have only one of the two.
+ */
 function fieldSyntax(field: NftField, family: Family): { type?: string; expression?: string } {
   const { family: ip, addressType } = syntaxOf(family).nft;
   switch (field) {
@@ -83,19 +86,19 @@ function fieldSyntax(field: NftField, family: Family): { type?: string; expressi
 /** Returns the `nft` type and flags declaration for a set of this shape. */
 export function nftDeclaration(family: Family, shape: NftShape): string {
   const { key, value = [], hasCounter } = shape;
-  const way = [...key, ...value].every((field) => fieldSyntax(field, family).type !== undefined)
+  const form = [...key, ...value].every((field) => fieldSyntax(field, family).type !== undefined)
     ? "type"
     : "expression";
   const join = (fields: readonly NftField[]) =>
     fields
       .map((field) => {
-        const words = fieldSyntax(field, family)[way];
-        assert(words !== undefined, `nftables set field ${field} has no ${way} syntax`);
-        return words;
+        const syntax = fieldSyntax(field, family)[form];
+        assert(syntax !== undefined, `nftables set field ${field} has no ${form} syntax`);
+        return syntax;
       })
-      .join(JOINT);
+      .join(SEPARATOR);
   return (
-    `${way === "type" ? "type" : "typeof"} ${join(key)}` +
+    `${form === "type" ? "type" : "typeof"} ${join(key)}` +
     `${value.length === 0 ? "" : ` : ${join(value)}`}${hasCounter ? "; counter" : ""}`
   );
 }
@@ -107,12 +110,12 @@ export function nftElementText([key, value]: NftElement): string {
 
 /** Encodes a key or value for the kernel. Verdicts are encoded separately, in `nft-netlink.ts`. */
 export function nftElementBytes(family: Family, fields: readonly NftField[], text: string): Buffer {
-  const parts = text.split(JOINT);
+  const parts = text.split(SEPARATOR);
   assert(
     parts.length === fields.length,
-    `nftables element "${text}" must consist of ${fields.join(JOINT)}`,
+    `nftables element "${text}" must consist of ${fields.join(SEPARATOR)}`,
   );
-  const bytes = parts.map((part, place) => fieldBytes(family, fields[place] ?? "verdict", part));
+  const bytes = parts.map((part, index) => fieldBytes(family, fields[index] ?? "verdict", part));
   // Each field of a concatenation is padded to the four-byte register size.
   return bytes.length === 1 ? (bytes[0] ?? Buffer.alloc(0)) : Buffer.concat(bytes.map(padded));
 }

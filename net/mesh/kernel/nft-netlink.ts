@@ -74,7 +74,7 @@ export type Nft = {
   readGeneration(): number | undefined;
 };
 
-/** A netlink message that has no sequence number yet. The `what` field describes the operation in error messages. */
+/** A netlink message that has no sequence number yet. `what` describes the operation, for error messages. */
 export type NftMessage = { what: string; type: number; flags: number; body: Buffer };
 
 /** Prepends the nfnetlink header to the attributes. */
@@ -95,8 +95,8 @@ function dataAttribute(
   if (fields[0] !== "verdict") {
     return nestedAttribute(type, [attribute(DATA.value, nftElementBytes(family, fields, data))]);
   }
-  const [word, chain = ""] = data.split(" ");
-  assert(word === "goto", `The nftables verdict "${data}" must be a goto`);
+  const [verb, chain = ""] = data.split(" ");
+  assert(verb === "goto", `The nftables verdict "${data}" must be a goto`);
   const code = Buffer.alloc(4);
   code.writeInt32BE(VERDICT_GOTO);
   return nestedAttribute(type, [
@@ -153,19 +153,19 @@ export function openNft(
    * True once a netlink response has been lost. Netlink is then disabled, since each further request could block until
    * its timeout.
    */
-  let isMute = false;
+  let isDisabled = false;
 
   const receive = (from: NetlinkSocket) => {
     try {
       return from.receive();
     } catch (error) {
-      isMute = true;
+      isDisabled = true;
       from.close();
       throw error;
     }
   };
-  const ask = () => {
-    if (isMute)
+  const requireSocket = () => {
+    if (isDisabled)
       throw new ClusterError(
         "unavailable",
         "Cannot update nftables over netlink until the agent restarts, because an earlier response from the kernel was lost",
@@ -176,10 +176,10 @@ export function openNft(
   const send = (messages: readonly NftMessage[]) => {
     const first = sequence + 1;
     sequence += messages.length;
-    const bytes = messages.map((message, place) =>
-      netlinkMessage({ ...message, sequence: first + place }),
+    const bytes = messages.map((message, index) =>
+      netlinkMessage({ ...message, sequence: first + index }),
     );
-    const kernel = ask();
+    const kernel = requireSocket();
     kernel.send(Buffer.concat(bytes));
     return { kernel, first };
   };
@@ -189,30 +189,33 @@ export function openNft(
       const messages = changes.flatMap(encodeNftChange);
       const sizeBytes = messages.reduce((sum, message) => sum + message.body.length, 0);
       if (sizeBytes > BATCH_BYTES_MAX || messages.length > BATCH_MESSAGES_MAX) return false;
-      const edge = (type: number) => ({
+      const batchMarker = (type: number) => ({
         what: "the batch",
         type,
         flags: NLM_F_REQUEST,
         body: body(0, SUBSYSTEM, []),
       });
-      const batch = [edge(BATCH_BEGIN), ...messages, edge(BATCH_END)];
+      const batch = [batchMarker(BATCH_BEGIN), ...messages, batchMarker(BATCH_END)];
       const { kernel, first } = send(batch);
-      let refusal = "";
-      let left = messages.length;
-      while (left > 0) {
-        for (const answer of receive(kernel)) {
+      let firstError = "";
+      let remaining = messages.length;
+      while (remaining > 0) {
+        for (const response of receive(kernel)) {
           // Skip leftover acknowledgements from an earlier batch that was rejected as a whole.
-          if (answer.type !== NLMSG_ERROR || answer.sequence < first) continue;
-          const error = errorNumber(answer);
-          if (answer.sequence === first) left = 0;
-          else left -= 1;
-          if (error !== 0 && refusal === "") {
-            refusal = `${batch[answer.sequence - first]?.what} returned errno ${error}`;
+          if (response.type !== NLMSG_ERROR || response.sequence < first) continue;
+          const error = errorNumber(response);
+          if (response.sequence === first) remaining = 0;
+          else remaining -= 1;
+          if (error !== 0 && firstError === "") {
+            firstError = `${batch[response.sequence - first]?.what} returned errno ${error}`;
           }
         }
       }
-      if (refusal !== "") {
-        throw new ClusterError("unavailable", `Failed to update nftables over netlink: ${refusal}`);
+      if (firstError !== "") {
+        throw new ClusterError(
+          "unavailable",
+          `Failed to update nftables over netlink: ${firstError}`,
+        );
       }
       return true;
     },
@@ -227,10 +230,10 @@ export function openNft(
           },
         ]);
         for (;;) {
-          const answer = receive(kernel).find((candidate) => candidate.sequence === first);
-          if (!answer) continue;
-          if (answer.type === NLMSG_ERROR) return undefined;
-          return parseAttributes(answer.payload.subarray(4)).get(GENERATION_ID)?.readUInt32BE(0);
+          const response = receive(kernel).find((candidate) => candidate.sequence === first);
+          if (!response) continue;
+          if (response.type === NLMSG_ERROR) return undefined;
+          return parseAttributes(response.payload.subarray(4)).get(GENERATION_ID)?.readUInt32BE(0);
         }
       } catch {
         // The ruleset generation number is only an optimization. Without it, every drift check lists the table.

@@ -33,7 +33,7 @@ export type Interface = {
   isUp: boolean;
   master?: string;
   hairpin?: boolean;
-  /** Set for bridges only: whether the bridge's own flags pass bridged traffic through netfilter. */
+  /** Set for bridges only. True if the bridge is configured to pass bridged traffic through netfilter. */
   isFiltered?: boolean;
   vxlan?: { id: number; local: string; port: number; isLearning: boolean };
   addresses: { address: string; prefixLength: number }[];
@@ -208,8 +208,8 @@ export function parseRoutes(text: string): Map<string, string> {
     const isOnlink = entry.flags?.includes("onlink") ?? false;
     if (entry.dev === ENCRYPTED_DEVICE) route.device = ENCRYPTED_DEVICE;
     const isOurs = entry.dev !== undefined && isMeshDevice(entry.dev);
-    const isAsMade = isOurs && (route.via === undefined ? entry.scope === scope : isOnlink);
-    lines.set(`${destination} table ${table}`, isAsMade ? routeLine(route) : "other");
+    const isUnmodified = isOurs && (route.via === undefined ? entry.scope === scope : isOnlink);
+    lines.set(`${destination} table ${table}`, isUnmodified ? routeLine(route) : "other");
   }
   return lines;
 }
@@ -228,8 +228,8 @@ export function parseRoutes6(text: string): Map<string, string> {
     if (type === "local") route.isLocal = true;
     if (dev === ENCRYPTED_DEVICE) route.device = dev;
     const isOurs = dev !== undefined && isMeshDevice(dev);
-    const isAsMade = isOurs && (gateway === undefined || flags?.includes("onlink"));
-    lines.set(`${destination} table ${table}`, isAsMade ? routeLine6(route) : "other");
+    const isUnmodified = isOurs && (gateway === undefined || flags?.includes("onlink"));
+    lines.set(`${destination} table ${table}`, isUnmodified ? routeLine6(route) : "other");
   }
   return lines;
 }

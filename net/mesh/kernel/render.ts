@@ -48,8 +48,8 @@ export type NftSet = {
   /** The set's type and flags in `nft` syntax. */
   declaration: string;
   /**
-   * The field types of the set's elements. Undefined for interval sets, because their elements are never updated
-   * individually. They change only when the whole table is replaced.
+   * The field types of the set's elements. Undefined for interval sets, whose elements are never updated individually
+   * and change only when the whole table is replaced.
    */
   shape: NftShape | undefined;
   /** The elements, by key. The value is undefined for sets and defined for maps. */
@@ -220,7 +220,7 @@ function balancingSets(plan: FilterPlan, features: NftFeatures): NftSet[] {
     "slots",
     { key: ["address", "turn"], value: ["address"] },
     live.flatMap((vip) =>
-      vip.targets.map((target, place) => [`${vip.address} . ${place}`, target] as const),
+      vip.targets.map((target, index) => [`${vip.address} . ${index}`, target] as const),
     ),
   );
   add(
@@ -229,8 +229,8 @@ function balancingSets(plan: FilterPlan, features: NftFeatures): NftSet[] {
     { key: ["protocol", "port", "turn"], value: ["address", "port"] },
     livePorts.flatMap((port) =>
       port.targets.map(
-        (target, place) =>
-          [`${portKey(port)} . ${place}`, `${target} . ${port.targetPort}`] as const,
+        (target, index) =>
+          [`${portKey(port)} . ${index}`, `${target} . ${port.targetPort}`] as const,
       ),
     ),
   );
@@ -274,12 +274,12 @@ function portKey(port: FilterPlan["ports"][number]): string {
 const COUNTS_BLOCK = 8;
 
 /**
- * Load-balancing chains exist per number of targets, and are created in blocks. Returns the target counts in the block
- * that contains `count`. For example, 11 gives 9 to 16.
+ * Returns the block of consecutive numbers that contains `count`. For example, 11 gives 9 to 16. A load-balancing chain
+ * is created for each number of target tasks in the block.
  */
 function countsInBlock(count: number): number[] {
   const first = count - ((count - 1) % COUNTS_BLOCK);
-  return Array.from({ length: COUNTS_BLOCK }, (_, place) => first + place);
+  return Array.from({ length: COUNTS_BLOCK }, (_, index) => first + index);
 }
 
 /** The properties of a virtual IP or published port that determine which shared load-balancing chain it uses. */
@@ -287,38 +287,38 @@ type Spread = { targets: { length: number }; hasAffinity: boolean; isSnat?: bool
 
 function spreadName(kind: "vip" | "pub", { targets, hasAffinity, isSnat }: Spread): string {
   // Affinity is irrelevant with a single target.
-  const way = `${hasAffinity && targets.length > 1 ? "a" : ""}${isSnat ? "s" : ""}`;
-  return `${kind}_${targets.length}${way === "" ? "" : `_${way}`}`;
+  const suffix = `${hasAffinity && targets.length > 1 ? "a" : ""}${isSnat ? "s" : ""}`;
+  return `${kind}_${targets.length}${suffix === "" ? "" : `_${suffix}`}`;
 }
 
 /**
- * Returns the load-balancing chains that the services need. There is one chain for each combination of balancing mode
- * and number of target tasks, created in blocks of consecutive numbers.
+ * Returns the load-balancing chains that the services need. Services share a chain if they have the same balancing mode
+ * and the same number of target tasks. Chains for similar numbers of tasks are created in advance (see COUNTS_BLOCK).
  */
 export function spreadChains(plan: FilterPlan): NftTable["chains"] {
   const chains: NftTable["chains"] = new Map();
   const add = (
     kind: "vip" | "pub",
-    some: readonly Spread[],
-    spread: (plan: FilterPlan, one: Spread) => string,
+    entries: readonly Spread[],
+    spread: (plan: FilterPlan, entry: Spread) => string,
   ) => {
-    for (const { hasAffinity, isSnat, targets } of some) {
-      const way = { hasAffinity, ...(isSnat ? { isSnat } : {}) };
-      if (chains.has(spreadName(kind, { ...way, targets }))) continue;
+    for (const { hasAffinity, isSnat, targets } of entries) {
+      const mode = { hasAffinity, ...(isSnat ? { isSnat } : {}) };
+      if (chains.has(spreadName(kind, { ...mode, targets }))) continue;
       for (const length of countsInBlock(targets.length)) {
-        const one = { ...way, targets: { length } };
-        chains.set(spreadName(kind, one), spread(plan, one));
+        const entry = { ...mode, targets: { length } };
+        chains.set(spreadName(kind, entry), spread(plan, entry));
       }
     }
   };
-  const isThere = ({ targets }: Spread) => targets.length > 0;
+  const hasTargets = ({ targets }: Spread) => targets.length > 0;
   const first = { targets: { length: COUNTS_BLOCK } };
   const plain = { ...first, hasAffinity: false };
   const affine = { ...first, hasAffinity: true };
   const snat = { isSnat: true };
-  add("vip", [plain, affine, ...plan.virtualIps.filter(isThere)], spreadAddress);
-  const ways = [plain, affine, { ...plain, ...snat }, { ...affine, ...snat }];
-  add("pub", [...ways, ...plan.ports.filter(isThere)], spreadPort);
+  add("vip", [plain, affine, ...plan.virtualIps.filter(hasTargets)], spreadAddress);
+  const modes = [plain, affine, { ...plain, ...snat }, { ...affine, ...snat }];
+  add("pub", [...modes, ...plan.ports.filter(hasTargets)], spreadPort);
   return chains;
 }
 
@@ -331,16 +331,16 @@ function targetIndexExpression(plan: FilterPlan, { targets, hasAffinity }: Sprea
   return `jhash ${syntaxOf(plan.family).nft.family} saddr mod ${count} seed ${AFFINITY_SEED}`;
 }
 
-function spreadAddress(plan: FilterPlan, one: Spread): string {
-  return `dnat to ${syntaxOf(plan.family).nft.family} daddr . ${targetIndexExpression(plan, one)} map @slots`;
+function spreadAddress(plan: FilterPlan, entry: Spread): string {
+  return `dnat to ${syntaxOf(plan.family).nft.family} daddr . ${targetIndexExpression(plan, entry)} map @slots`;
 }
 
-function spreadPort(plan: FilterPlan, one: Spread): string {
-  const mark = (MARK_PUBLISHED | (one.isSnat ? MARK_SNAT : 0)) >>> 0;
+function spreadPort(plan: FilterPlan, entry: Spread): string {
+  const mark = (MARK_PUBLISHED | (entry.isSnat ? MARK_SNAT : 0)) >>> 0;
   return (
     `ct mark set ct mark | ${hex(mark)}; ` +
     `meta l4proto { tcp, udp, sctp } dnat ${syntaxOf(plan.family).nft.family} addr . port ` +
-    `to meta l4proto . th dport . ${targetIndexExpression(plan, one)} map @portslots`
+    `to meta l4proto . th dport . ${targetIndexExpression(plan, entry)} map @portslots`
   );
 }
 
@@ -351,17 +351,17 @@ function fixedChains(plan: FilterPlan, features: NftFeatures): string {
 
 /** Returns the rule fragments that several chains use. */
 function ruleFragments(plan: FilterPlan) {
-  const words = syntaxOf(plan.family);
-  const ip = words.nft.family;
+  const syntax = syntaxOf(plan.family);
+  const ip = syntax.nft.family;
   const isIpv4 = plan.family === "ipv4";
-  const secure = plan.encryptedPort;
+  const encryptedPort = plan.encryptedPort;
   /** An interface pattern that matches the VXLAN device and, if present, the encrypted VXLAN device. */
-  const mesh = quote(secure === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}*`);
+  const mesh = quote(encryptedPort === undefined ? MESH_DEVICE : `${MESH_DEVICE_PREFIX}*`);
   const internalBridges = plan.networks
     .flatMap(({ bridge, internal }) => (internal ? [quote(bridge)] : []))
     .join(", ");
   const published = `ct mark & ${hex(MARK_PUBLISHED)} != 0`;
-  return { words, ip, isIpv4, secure, mesh, internalBridges, published };
+  return { syntax, ip, isIpv4, encryptedPort, mesh, internalBridges, published };
 }
 
 /** Renders a chain. Rules that are `false` are skipped. */
@@ -376,9 +376,9 @@ function chain(name: string, hook: string, rules: (string | false)[]): string[] 
 
 /** Returns the chains that run before NAT: they guard the VXLAN port, drop spoofed packets and mark connections. */
 function inboundChains(plan: FilterPlan): string[] {
-  const { words, ip, isIpv4, secure, mesh, internalBridges } = ruleFragments(plan);
+  const { syntax, ip, isIpv4, encryptedPort, mesh, internalBridges } = ruleFragments(plan);
   const port = plan.dataPathPort;
-  const ports = secure === undefined ? port : `{ ${port}, ${secure} }`;
+  const ports = encryptedPort === undefined ? port : `{ ${port}, ${encryptedPort} }`;
   const [node, returning] = [hex(MARK_NODE_MASK), hex(MARK_RETURN)];
   return [
     // Only the IPv4 table needs to protect the VXLAN port, because nodes always exchange VXLAN packets over IPv4.
@@ -394,10 +394,10 @@ function inboundChains(plan: FilterPlan): string[] {
               `udp dport ${ports} ip saddr { ${NAT_TUNNEL_SUBNETS.join(", ")} } iifname != ${quote(NAT_TUNNEL_DEVICE)} drop`,
             // Drop unencrypted packets on the VXLAN port of encrypted networks, in case the IPsec policies have been
             // flushed.
-            secure !== undefined && `udp dport ${secure} meta ipsec missing drop`,
+            encryptedPort !== undefined && `udp dport ${encryptedPort} meta ipsec missing drop`,
           ]),
           ...chain("raw_out", "type filter hook output priority raw;", [
-            secure !== undefined && `udp dport ${secure} rt ipsec missing drop`,
+            encryptedPort !== undefined && `udp dport ${encryptedPort} rt ipsec missing drop`,
             `udp dport ${ports} notrack`,
           ]),
         ]
@@ -408,9 +408,9 @@ function inboundChains(plan: FilterPlan): string[] {
       "iifname != @ifs accept",
       // Block access to the host's loopback addresses through shoal's devices. This is needed because route_localnet is
       // enabled on them.
-      `${ip} daddr ${words.loopback} drop`,
+      `${ip} daddr ${syntax.loopback} drop`,
       // Anti-spoofing: a container may only use source addresses from its own network.
-      `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${words.nft.unsourced} drop`,
+      `iifname @bridges iifname . ${ip} saddr != @legit ${ip} saddr != ${syntax.nft.unsourced} drop`,
       // An external client can reach the same task through two nodes, using the same source port. The two connections
       // would then have identical conntrack entries. To keep them apart, use one conntrack zone per forwarding node.
       // The zone applies only to packets from the client (the original direction).
@@ -420,8 +420,8 @@ function inboundChains(plan: FilterPlan): string[] {
     // mark. For example, WireGuard copies the whole connection mark to every UDP packet.
     ...chain("mark_pre", "type filter hook prerouting priority mangle + 5;", [
       // Route replies back through the node that the external client connected to. The first rule saves that node's
-      // index in the connection mark, and the second marks the replies. Only connections to a task address have their
-      // replies marked, because other software may use the same mark bits on other connections.
+      // index in the connection mark. The second copies it to the packet mark of replies. It matches only connections
+      // to a task address, because other software may use the same mark bits on other connections.
       `iifname ${mesh} ct direction original ${ip} saddr != @pools ct mark set ether saddr map @mac2node`,
       `iifname @bridges ct direction reply ct original ${ip} daddr @pools ct mark & ${node} != 0 meta mark set ct mark & ${node} | ${returning}`,
       // Block containers on internal networks from the host's addresses. This must happen before DNAT, while
@@ -431,7 +431,7 @@ function inboundChains(plan: FilterPlan): string[] {
     ]),
     ...chain("internal", "", [
       `${ip} daddr @gateways meta l4proto { tcp, udp } th dport 53 accept`,
-      `${ip} daddr @gateways meta l4proto ${words.icmp} accept`,
+      `${ip} daddr @gateways meta l4proto ${syntax.icmp} accept`,
       "drop",
     ]),
   ];
@@ -439,15 +439,15 @@ function inboundChains(plan: FilterPlan): string[] {
 
 /** Returns the chains for load balancing (DNAT) and masquerading. */
 function natChains(plan: FilterPlan, features: NftFeatures): string[] {
-  const { words, ip, isIpv4, mesh, published } = ruleFragments(plan);
+  const { syntax, ip, isIpv4, mesh, published } = ruleFragments(plan);
   // DNS is served over IPv4 only.
   const redirectDns = (isIpv4 ? ["udp", "tcp"] : []).map(
     (protocol) => `ip daddr @gateways ${protocol} dport 53 dnat to :${DNS_SERVER_PORT}`,
   );
   /**
-   * Returns the given counter rule if the kernel supports counters, and false otherwise. A counter rule only increments
-   * the counter of the matching set element. It counts connections, because NAT chains see only the first packet of
-   * each connection.
+   * Returns `rule` if the kernel supports counters in sets, and otherwise false, which omits the rule. Such a rule only
+   * increments the counter of the matching set element. It counts connections, because NAT chains see only the first
+   * packet of each connection.
    */
   const count = (rule: string) => features.hasCounters && rule;
   return [
@@ -468,7 +468,7 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
     ...chain("nat_out", "type nat hook output priority -105;", [
       // Do not apply DNAT to connections to ::1, so that they are refused immediately. With DNAT they would hang,
       // because the kernel drops replies to ::1 that arrive from another interface.
-      !isIpv4 && `${ip} daddr ${words.loopback} return`,
+      !isIpv4 && `${ip} daddr ${syntax.loopback} return`,
       count(`${ip} daddr @${ADDRESS_COUNTERS}`),
       `${ip} daddr vmap @vips`,
       ...redirectDns,
@@ -486,15 +486,15 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
       `${ip} saddr @pools oifname != @ifs oifname != "lo" masquerade`,
     ]),
     // Masquerade a connection to a published port in these cases:
-    // - The task is remote and this node's index (above 4,095) does not fit in the packet mark that routes replies
-    //   back.
+    // - The task is on another node, and this node's index is above 4,095. Such an index does not fit in the packet
+    //   mark that routes replies back here.
     // - The port is configured with the `snat` policy.
-    // - The client is an overlay address, loopback, or the node that runs the task.
+    // - The client has an overlay or loopback address, or is the node that runs the task.
     ...chain("pub_post", "", [
       plan.isBeyondMarks === true && `oifname ${mesh} masquerade`,
       `ct mark & ${hex(MARK_SNAT)} != 0 masquerade`,
       `${ip} saddr @pools masquerade`,
-      `${ip} saddr ${words.loopback} masquerade`,
+      `${ip} saddr ${syntax.loopback} masquerade`,
       `${ip} saddr . ${ip} daddr @selfloop masquerade`,
     ]),
   ];
@@ -502,37 +502,40 @@ function natChains(plan: FilterPlan, features: NftFeatures): string[] {
 
 /** Returns the chains that isolate networks, reject traffic to services without tasks, and clear packet marks. */
 function filterChains(plan: FilterPlan): string[] {
-  const { words, ip, isIpv4, mesh, internalBridges, published } = ruleFragments(plan);
-  const secret = plan.networks.filter((network) => network.isEncrypted);
-  const secretBridges = secret.map(({ bridge }) => quote(bridge)).join(", ");
-  const secretSubnets = plan.encryptedSubnets ?? [];
-  const secretWays = ["lo", ENCRYPTED_DEVICE, ...secret.map(({ bridge }) => bridge)].map(quote);
+  const { syntax, ip, isIpv4, mesh, internalBridges, published } = ruleFragments(plan);
+  const encrypted = plan.networks.filter((network) => network.isEncrypted);
+  const encryptedBridges = encrypted.map(({ bridge }) => quote(bridge)).join(", ");
+  const encryptedSubnets = plan.encryptedSubnets ?? [];
+  const allowedDevices = ["lo", ENCRYPTED_DEVICE, ...encrypted.map(({ bridge }) => bridge)].map(
+    quote,
+  );
   const returning = hex(MARK_RETURN);
   /**
    * Returns an nft statement that clears the given bits of the packet mark and keeps the bits that other software uses.
    */
   const unmark = (bits: number) => `meta mark set meta mark & ${hex(~bits >>> 0)}`;
-  const refuse = [
+  const rejectRules = [
     // Reject TCP with a reset. The kernel ignores an ICMP error that arrives during the connect() call, so the client
     // would wait a second for its next SYN.
     `${ip} daddr @dead meta l4proto tcp reject with tcp reset`,
-    `${ip} daddr @dead reject with ${words.nft.reject}`,
+    `${ip} daddr @dead reject with ${syntax.nft.reject}`,
   ];
   return [
     ...chain("forward", "type filter hook forward priority mangle;", [
       "iifname != @ifs oifname != @ifs accept",
       // Keep encrypted networks off the plaintext VXLAN device, in both directions.
-      secret.length > 0 && `iifname ${quote(MESH_DEVICE)} oifname { ${secretBridges} } drop`,
-      secret.length > 0 && `iifname { ${secretBridges} } oifname ${quote(MESH_DEVICE)} drop`,
-      ...refuse,
+      encrypted.length > 0 && `iifname ${quote(MESH_DEVICE)} oifname { ${encryptedBridges} } drop`,
+      encrypted.length > 0 && `iifname { ${encryptedBridges} } oifname ${quote(MESH_DEVICE)} drop`,
+      ...rejectRules,
       "ct state established,related goto permit",
-      // Do not add the permit bit to a published-port packet that other software has already marked. That software may
-      // match on the whole mark. A rule in DOCKER-USER accepts these packets by their DNAT state instead.
+      // If other software has marked a packet to a published port, accept it without changing its mark, because that
+      // software may match on the whole mark. Such a packet lacks shoal's "permit" bit, so a rule in DOCKER-USER
+      // accepts it by its DNAT state instead.
       `${published} meta mark != 0 accept`,
       `${published} goto permit`,
       // Traffic from outside the overlay networks may reach only the service ports permitted above, and host-mode ports
-      // that Docker itself publishes. The sending node must enforce this. Once Docker has masqueraded a standalone
-      // container's packet, other nodes cannot tell it from the host's own traffic.
+      // that Docker itself publishes. This must be enforced on the sending node: after Docker has masqueraded a
+      // standalone container's packet, other nodes cannot tell it from the host's own traffic.
       "iifname != @ifs ct status dnat accept",
       "iifname != @ifs drop",
       // Permit link-local traffic such as neighbour discovery, which never leaves the bridge.
@@ -560,7 +563,7 @@ function filterChains(plan: FilterPlan): string[] {
       // if the host-wide sysctl enables them.
       isIpv4 && "oifname @ifs icmp type redirect drop",
       `oifname != ${mesh} accept`,
-      ...refuse,
+      ...rejectRules,
     ]),
     ...chain("permit", "", [`meta mark set meta mark | ${hex(MARK_PERMIT)} accept`]),
     ...chain("clamp", "type filter hook forward priority mangle + 5;", [
@@ -568,8 +571,8 @@ function filterChains(plan: FilterPlan): string[] {
     ]),
     ...chain("post", "type filter hook postrouting priority mangle;", [
       // Even with a wrong or missing route, traffic for an encrypted subnet must not leave in plaintext.
-      secretSubnets.length > 0 &&
-        `${ip} daddr { ${secretSubnets.join(", ")} } oifname != { ${secretWays.join(", ")} } drop`,
+      encryptedSubnets.length > 0 &&
+        `${ip} daddr { ${encryptedSubnets.join(", ")} } oifname != { ${allowedDevices.join(", ")} } drop`,
       // Clear the packet mark that routes replies back through the client's entry node. Otherwise the outer VXLAN
       // packet would inherit the mark and be routed into the tunnel again.
       `meta mark & ${returning} != 0 ${unmark(RETURN_MASK)}`,
@@ -611,12 +614,12 @@ export function linkLine(link: MeshLink, device = MESH_DEVICE): string {
 
 /** Returns the canonical `ip route` arguments for a route over a VXLAN device. */
 export function routeLine(route: MeshRoute): string {
-  const way = route.via === undefined ? "" : ` via ${route.via}`;
+  const via = route.via === undefined ? "" : ` via ${route.via}`;
   const scope = route.isLocal ? " scope host" : route.via === undefined ? " scope link" : " onlink";
   const kind = route.isLocal ? "local " : "";
   const source = route.source === undefined ? "" : ` src ${route.source}`;
   return (
-    `${kind}${route.destination}${way} dev ${route.device ?? MESH_DEVICE}${scope}${source} ` +
+    `${kind}${route.destination}${via} dev ${route.device ?? MESH_DEVICE}${scope}${source} ` +
     `table ${route.table} proto ${ROUTE_PROTOCOL}`
   );
 }

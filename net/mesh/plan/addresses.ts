@@ -24,13 +24,13 @@ export function sortByAddress<Item>(
 }
 
 /** Lists up to this length, such as one service's tasks, are sorted without pre-parsing the addresses. */
-const SHORT = 16;
+const SHORT_LIST_MAX = 16;
 
 /** Sorts addresses and removes duplicates. */
 export function uniqueAddresses(addresses: readonly string[]): string[] {
   const sorted =
-    addresses.length <= SHORT
+    addresses.length <= SHORT_LIST_MAX
       ? [...addresses].sort(compareAddress)
       : sortByAddress(addresses, (address) => address);
-  return sorted.filter((address, place) => address !== sorted[place - 1]);
+  return sorted.filter((address, index) => address !== sorted[index - 1]);
 }

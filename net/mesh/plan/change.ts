@@ -26,9 +26,9 @@ export function changedParts(
     key: (entry: Entry<Name>) => string,
     isSame: (a: Entry<Name>, b: Entry<Name>) => boolean,
   ) => {
-    const [old, now] = differing<Entry<Name>>(before[name], after[name], key, isSame);
+    const [old, current] = differing<Entry<Name>>(before[name], after[name], key, isSame);
     Object.assign(left, { [name]: old });
-    Object.assign(right, { [name]: now });
+    Object.assign(right, { [name]: current });
   };
   const isEqual = () => true;
   reduce("localAddresses", (address) => address, isEqual);
@@ -45,12 +45,12 @@ function differing<Item>(
   key: (entry: Item) => string,
   isSame: (a: Item, b: Item) => boolean,
 ): [Item[], Item[]] {
-  const [old, now] = differenceOf(before, after, (a, b) => key(a) === key(b) && isSame(a, b));
-  const known = new Map(old.map((entry) => [key(entry), entry]));
+  const [old, current] = differenceOf(before, after, (a, b) => key(a) === key(b) && isSame(a, b));
+  const oldByKey = new Map(old.map((entry) => [key(entry), entry]));
   const same = new Set<string>();
-  const changed = now.filter((entry) => {
-    const former = known.get(key(entry));
-    if (former === undefined || !isSame(former, entry)) return true;
+  const changed = current.filter((entry) => {
+    const previous = oldByKey.get(key(entry));
+    if (previous === undefined || !isSame(previous, entry)) return true;
     same.add(key(entry));
     return false;
   });
@@ -58,7 +58,7 @@ function differing<Item>(
 }
 
 function isSameList(a: string[], b: string[]): boolean {
-  return a === b || (a.length === b.length && a.every((item, place) => item === b[place]));
+  return a === b || (a.length === b.length && a.every((item, index) => item === b[index]));
 }
 
 function isSameVirtualIp(a: Entry<"virtualIps">, b: Entry<"virtualIps">): boolean {
@@ -83,8 +83,8 @@ function isSamePort(a: Entry<"ports">, b: Entry<"ports">): boolean {
 }
 
 /**
- * Returns a copy of `plan` in which each list of target tasks is replaced by a boolean: true if the list is not empty.
- * If two such copies are equal, the iptables chains that dispatch to services need no change.
+ * Returns a copy of `plan` that records only whether each service has target tasks, not which tasks. If two such copies
+ * are equal, the iptables chains that dispatch to services need no change.
  */
 export function membershipOf(plan: FilterPlan): object {
   const member = <Item extends { targets: string[]; unready: string[] }>(item: Item) => ({

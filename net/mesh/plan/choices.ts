@@ -17,8 +17,8 @@ import type { MeshTable } from "../../endpoints/table.ts";
  * Selects the peer nodes to configure, each with the address at which this node reaches it.
  *
  * Several nodes can have the same address, for example after a host rejoins. The newest node then wins, unless it has
- * never connected (it has no hostname yet). The newest node is the one with the highest mesh (overlay) address, because
- * those addresses are allocated sequentially. Node indexes cannot show age, because they are reused.
+ * never connected (it has no hostname yet). Overlay addresses (`meshAddress`) are allocated sequentially, so the newest
+ * node has the highest one. Node indexes are not used for this, because they are reused.
  */
 export function choosePeers(table: MeshTable, self: Peer, conflicts: string[]): Peer[] {
   const byAddress = new Map<string, Peer>();

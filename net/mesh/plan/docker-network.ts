@@ -28,8 +28,8 @@ export function overlayMtu(underlayMtu: number): number {
 /** The driver option that gives the MTU of the path between the hosts. */
 export const MTU_OPTION = "com.docker.network.driver.mtu";
 /**
- * The valid range of the MTU option. The minimum leaves containers the 68 bytes that IPv4 requires after VXLAN and
- * IPsec overhead.
+ * The valid range of the MTU option. At the minimum, containers still get the 68 bytes that IPv4 requires, after the
+ * VXLAN and IPsec overhead.
  */
 export const MTU_OPTION_RANGE = { min: 156, max: 65_535 };
 /**

@@ -16,8 +16,8 @@ import type { MeshLink } from "./plan.ts";
 type MeshKey = MeshKeys["keys"][number];
 
 /**
- * The number of key generations (random inputs to a node's outbound IPsec keys) that each node reports: the newest and
- * the previous one.
+ * The number of key generations that each node reports: the newest and the previous one. A generation is a random value
+ * from which the node derives its outbound IPsec keys.
  */
 export const GENERATIONS_MAX = 2;
 
@@ -86,14 +86,14 @@ export function planEncryption(input: EncryptionInput): EncryptionPlan | undefin
   const { self, peers, keys } = input;
   if (!input.networks.some(isEncrypted)) return undefined;
   const port = encryptedPort(input.dataPathPort);
-  const own = self.dataPathAddr;
+  const localAddress = self.dataPathAddr;
   const generations = (self.encryption?.generations ?? []).slice(-GENERATIONS_MAX);
   const plan: EncryptionPlan = {
     link: {
-      mac: encryptedMac(own),
+      mac: encryptedMac(localAddress),
       mtu: encryptedMtu(input.underlayMtu),
       vni: ENCRYPTED_VNI,
-      local: own,
+      local: localAddress,
       port,
     },
     addresses: [self.meshAddress, encryptedProbeAddress(self.index)],
@@ -105,8 +105,8 @@ export function planEncryption(input: EncryptionInput): EncryptionPlan | undefin
       { direction: "out", port },
       { direction: "in", port },
       ...peers.flatMap(({ dataPathAddr: peer }): EncryptionPolicy[] => [
-        { direction: "out", port, between: { source: own, target: peer } },
-        { direction: "in", port, between: { source: peer, target: own } },
+        { direction: "out", port, between: { source: localAddress, target: peer } },
+        { direction: "in", port, between: { source: peer, target: localAddress } },
       ]),
     ],
     generations,
@@ -124,7 +124,12 @@ function planAssociations(
   const inbound: Association[] = [];
   const outbound: Outbound[] = [];
   const allowed: Association[] = [];
-  const one = (key: MeshKey, sender: Peer, receiver: Peer, generation: string): Association => ({
+  const associationFor = (
+    key: MeshKey,
+    sender: Peer,
+    receiver: Peer,
+    generation: string,
+  ): Association => ({
     source: sender.dataPathAddr,
     target: receiver.dataPathAddr,
     ...cachedEsp(key, { sender, receiver, generation }),
@@ -132,11 +137,12 @@ function planAssociations(
   for (const peer of peers) {
     const { encryption } = peer;
     if (!encryption || encryption.lack !== undefined) continue;
-    for (const known of keys) {
+    for (const clusterKey of keys) {
       for (const generation of encryption.generations.slice(-GENERATIONS_MAX)) {
-        inbound.push(one(known, peer, self, generation));
+        inbound.push(associationFor(clusterKey, peer, self, generation));
       }
-      for (const generation of generations) allowed.push(one(known, self, peer, generation));
+      for (const generation of generations)
+        allowed.push(associationFor(clusterKey, self, peer, generation));
     }
     const key = keys.findLast(({ id }) => encryption.keyIds.includes(id));
     if (!key) continue;
@@ -146,7 +152,7 @@ function planAssociations(
       target: peer.dataPathAddr,
       byGeneration: generations.map((generation) => ({
         generation,
-        association: one(key, self, peer, generation),
+        association: associationFor(key, self, peer, generation),
       })),
     });
   }
@@ -160,8 +166,8 @@ const ESP_CACHE_MAX = 20_000;
 function cachedEsp(key: MeshKey, parties: EspParties): Pick<Association, "spi" | "key"> {
   const { sender, receiver, generation } = parties;
   const name = `${key.id} ${key.secret} ${sender.nodeId} ${sender.index} ${receiver.nodeId} ${generation}`;
-  const known = espCache.get(name);
-  if (known) return known;
+  const cached = espCache.get(name);
+  if (cached) return cached;
   if (espCache.size >= ESP_CACHE_MAX) espCache.clear();
   const derived = deriveEsp(key, parties);
   espCache.set(name, derived);

@@ -33,8 +33,8 @@ const SPI_BITS = 20;
 /** Lower SPIs are reserved (RFC 4303 §2.1). */
 const SPI_MIN = 256;
 /**
- * The number of SPI bits used for epochs. An epoch is a 2-bit counter that wraps around. The SPI has one for the
- * cluster key and one for the sender's key generation.
+ * The number of SPI bits that tell successive keys apart. Two bits count rotations of the cluster key, and two count
+ * rotations of the sender's own key.
  */
 const EPOCH_BITS = 4;
 
@@ -73,14 +73,15 @@ export function deriveEsp(
 }
 
 /**
- * Builds an IPsec SPI from the sender's node index (upper 12 bits) and 20 derived bits. An index above 4,095 does not
- * fit in 12 bits. Each such node instead gets 16 SPIs in the unused range of index 0. The rotation counters (epochs) of
- * the cluster key and of the sender's key select one of the 16.
+ * Builds an IPsec SPI from the sender's node index (upper 12 bits) and 20 bits derived from the key.
+ *
+ * An index above 4,095 does not fit in 12 bits. Each such node instead gets 16 SPIs in the unused range of index 0. Two
+ * 2-bit rotation counters ("epochs") select one of the 16: that of the cluster key, and that of the sender's key.
  */
 function spiOf(index: number, low: number, [keyId, generation]: [string, string]): number {
   if (isMarked({ index })) return index * 2 ** SPI_BITS + low;
-  const turns = 4 * epochOf(keyId) + epochOf(generation);
-  return SPI_MIN + (index - MARKED_INDEX_MAX - 1) * 2 ** EPOCH_BITS + turns;
+  const epochs = 4 * epochOf(keyId) + epochOf(generation);
+  return SPI_MIN + (index - MARKED_INDEX_MAX - 1) * 2 ** EPOCH_BITS + epochs;
 }
 
 /** The size of the outer IPv4 header. */
@@ -93,10 +94,10 @@ const INSIDE_BYTES = 8 + 8 + 14;
 const TRAILER_BYTES = 2;
 
 /**
- * Returns the MTU of an encrypted network, which is 84 to 87 bytes less than the underlay's:
- * 20 + 32 + align4(packet + 30 + 2) ≤ underlay.
+ * Returns the MTU of an encrypted network, which is 84 to 87 bytes less than the underlay's. It is the largest packet
+ * size for which `20 + 32 + align4(size + 30 + 2)` fits in the underlay MTU.
  */
 export function encryptedMtu(underlayMtu: number): number {
-  const roomBytes = underlayMtu - IPV4_BYTES - ESP_BYTES;
-  return roomBytes - (roomBytes % 4) - INSIDE_BYTES - TRAILER_BYTES;
+  const availableBytes = underlayMtu - IPV4_BYTES - ESP_BYTES;
+  return availableBytes - (availableBytes % 4) - INSIDE_BYTES - TRAILER_BYTES;
 }

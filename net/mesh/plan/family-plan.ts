@@ -4,9 +4,9 @@
  * Each task or service contributes its own entries to each list. `patchFamily` can therefore update the lists for a few
  * changes and get the same result as a full recomputation with `planFamily`.
  *
- * An incremental update is impossible if several tasks or services claim the same address, because the winner depends
- * on all of them. The state counts the claims on each address, and `patchFamily` returns undefined if a change touches
- * an address with more than one claim.
+ * That does not work if several tasks or services use the same address, because all of them must be compared to pick
+ * the winner. The state therefore counts the users of each address (`claims`). `patchFamily` returns undefined if a
+ * change touches an address with more than one user.
  */
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
@@ -29,7 +29,7 @@ import type { Hop } from "./node-plan.ts";
 
 /** A task's networking details, restricted to one address family. */
 export type PlannedTask = {
-  /** The task's key in the endpoint table. */
+  /** The task's key in the endpoint table, the list of all task addresses that the managers send. */
   key: string;
   /** The task's endpoint, with only its usable addresses of this family. */
   endpoint: EndpointEntry;
@@ -82,7 +82,8 @@ type TaskParts = {
 };
 
 /**
- * The desired routes and filter entries of one address family, with the indexes needed to update them incrementally.
+ * The desired routes and filter entries of one address family (IPv4 or IPv6), with the indexes needed to update them
+ * incrementally.
  */
 export type FamilyState = {
   context: FamilyContext;
@@ -97,12 +98,12 @@ export type FamilyState = {
   contestedRoutes: MeshRoute[];
   /** Routes to virtual IPs, sorted. */
   serviceRoutes: MeshRoute[];
-  /** The tasks' network attachments, by task key. */
+  /** The tasks' addresses, each as `<address>@<node ID>@<task ID>`, grouped by task key. */
   legs: Runs<string>;
   ready: Runs<string>;
   /** Published ports, by service. */
   ports: Runs<FilterPlan["ports"][number]>;
-  /** This list and those below it are sorted. */
+  /** The virtual IPs. This list and the lists below it are sorted. */
   virtualIps: FilterPlan["virtualIps"];
   localAddresses: string[];
   selfLoops: SelfLoop[];
@@ -166,7 +167,7 @@ export function planFamily(
     claims,
     tasksOf,
     routes,
-    contestedRoutes: settledRoutes(contested, hosts, localAddresses, virtualIps),
+    contestedRoutes: resolveRouteConflicts(contested, hosts, localAddresses, virtualIps),
     serviceRoutes: serviceRoutes(
       context,
       virtualIps.filter(({ address }) => !nodes.has(address)),
@@ -182,7 +183,10 @@ export function planFamily(
   };
 }
 
-/** The IDs of changed services, and the changed tasks. `tasks` includes all tasks of those services, each once. */
+/**
+ * The changes to apply: the IDs of changed services, and the changed tasks. Every task of a changed service counts as
+ * changed. No task is listed twice.
+ */
 export type FamilyChanges = {
   services: ReadonlySet<string>;
   tasks: readonly TaskChange[];
@@ -192,22 +196,24 @@ export type FamilyChanges = {
 
 /**
  * Updates the routes and filter entries incrementally. Returns undefined if a change affects an address that several
- * owners claim; the caller must then recompute everything. Service changes may be passed only if the previous result
- * had no conflicts. `state` is modified and must not be reused, even if the result is undefined.
+ * tasks or services use. The caller must then recompute everything.
+ *
+ * Service changes may be passed only if the previous result had no conflicts. `state` is modified and must not be
+ * reused, even if the result is undefined.
  */
 export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyState | undefined {
   const { tasks, context } = changes;
-  if (!moveTaskClaims(state.claims, tasks)) return undefined;
+  if (!updateTaskClaims(state.claims, tasks)) return undefined;
   const parts = tasks.map(({ key, before, after }) => ({
     key,
     before: before ? taskParts(state.context, before) : NO_PARTS,
     after: after ? taskParts(context, after) : NO_PARTS,
   }));
-  const patchByKey = <Item>(list: Runs<Item>, pick: (of: TaskParts) => readonly Item[]) =>
+  const patchByKey = <Item>(list: Runs<Item>, pick: (taskEntries: TaskParts) => readonly Item[]) =>
     patchRuns(list, new Map(parts.map(({ key, after }) => [key, pick(after)])));
   const patchUnique = <Item>(
     list: Item[],
-    pick: (of: TaskParts) => readonly Item[],
+    pick: (taskEntries: TaskParts) => readonly Item[],
     compare: (a: Item, b: Item) => number,
   ) => {
     const removed = parts.flatMap(({ before }) => pick(before));
@@ -217,13 +223,21 @@ export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyS
   const patched: FamilyState = {
     ...state,
     context,
-    routes: patchByKey(state.routes, (of) => of.routes),
-    legs: patchByKey(state.legs, (of) => of.legs),
-    ready: patchByKey(state.ready, (of) => of.ready),
-    localAddresses: patchUnique(state.localAddresses, (of) => of.localAddresses, compareAddress),
-    selfLoops: patchUnique(state.selfLoops, (of) => of.selfLoops, compareLoops),
-    publishedTasks: patchUnique(state.publishedTasks, (of) => of.publishedTasks, comparePublished),
-    proxies: patchUnique(state.proxies, (of) => of.proxies, compareProxies),
+    routes: patchByKey(state.routes, (taskEntries) => taskEntries.routes),
+    legs: patchByKey(state.legs, (taskEntries) => taskEntries.legs),
+    ready: patchByKey(state.ready, (taskEntries) => taskEntries.ready),
+    localAddresses: patchUnique(
+      state.localAddresses,
+      (taskEntries) => taskEntries.localAddresses,
+      compareAddress,
+    ),
+    selfLoops: patchUnique(state.selfLoops, (taskEntries) => taskEntries.selfLoops, compareLoops),
+    publishedTasks: patchUnique(
+      state.publishedTasks,
+      (taskEntries) => taskEntries.publishedTasks,
+      comparePublished,
+    ),
+    proxies: patchUnique(state.proxies, (taskEntries) => taskEntries.proxies, compareProxies),
   };
   return patchServices(patched, state.context, changes);
 }
@@ -232,7 +246,7 @@ export function patchFamily(state: FamilyState, changes: FamilyChanges): FamilyS
  * Updates `claims`, the number of owners of each address, for the changed tasks. Returns false if a changed task shares
  * its old or new address with another owner.
  */
-function moveTaskClaims(claims: Map<string, number>, changes: readonly TaskChange[]): boolean {
+function updateTaskClaims(claims: Map<string, number>, changes: readonly TaskChange[]): boolean {
   for (const { before } of changes) {
     for (const { address } of before?.endpoint.addresses ?? []) {
       if (claims.get(address) !== 1) return false;
@@ -258,7 +272,7 @@ function patchServices(
   { services, tasks, context }: FamilyChanges,
 ): FamilyState | undefined {
   const { tasksOf } = state;
-  const gone = [...services].flatMap(
+  const removed = [...services].flatMap(
     (id) => serviceParts(contextBefore, id, tasksOf.get(id)).virtualIps,
   );
   const ids = new Set(services);
@@ -268,25 +282,25 @@ function patchServices(
   }
   moveTasks(tasksOf, ids, tasks);
   const changed = [...ids].map((id) => ({ id, ...serviceParts(context, id, tasksOf.get(id)) }));
-  const come = changed.flatMap(({ id, virtualIps }) => (services.has(id) ? virtualIps : []));
-  if (!moveServiceClaims(state.claims, gone, come)) return undefined;
+  const added = changed.flatMap(({ id, virtualIps }) => (services.has(id) ? virtualIps : []));
+  if (!updateServiceClaims(state.claims, removed, added)) return undefined;
   return {
     ...state,
     virtualIps: replaceVirtualIps(
-      patchSorted(state.virtualIps, gone, come, compareVirtualIps),
+      patchSorted(state.virtualIps, removed, added, compareVirtualIps),
       changed.flatMap(({ virtualIps }) => virtualIps),
     ),
     ports: patchRuns(state.ports, new Map(changed.map(({ id, ports }) => [id, ports]))),
     serviceRoutes: patchSorted(
       state.serviceRoutes,
-      serviceRoutes(contextBefore, gone),
-      serviceRoutes(context, come),
+      serviceRoutes(contextBefore, removed),
+      serviceRoutes(context, added),
       compareRoutes,
     ),
     proxies: patchSorted(
       state.proxies,
-      proxiesTo(context, gone),
-      proxiesTo(context, come),
+      proxiesTo(context, removed),
+      proxiesTo(context, added),
       compareProxies,
     ),
   };
@@ -298,30 +312,29 @@ function moveTasks(
   changes: readonly TaskChange[],
 ): void {
   const keys = new Set(changes.map(({ key }) => key));
-  const comeTo = groupByService(changes.flatMap(({ after }) => after ?? []));
+  const addedByService = groupByService(changes.flatMap(({ after }) => after ?? []));
   for (const id of serviceIds) {
     const kept = (tasksOf.get(id) ?? []).filter(({ key }) => !keys.has(key));
-    const come = comeTo.get(id) ?? [];
-    if (kept.length + come.length === 0) tasksOf.delete(id);
-    else tasksOf.set(id, [...kept, ...come]);
+    const added = addedByService.get(id) ?? [];
+    if (kept.length + added.length === 0) tasksOf.delete(id);
+    else tasksOf.set(id, [...kept, ...added]);
   }
 }
 
 /**
- * Updates `claims`, which counts the users of each address and chain name. `gone` lists the removed virtual IPs, and
- * `come` lists the added ones. Returns false on a conflict, that is, if an address or chain name has more than one
- * user.
+ * Updates `claims`, which counts the users of each address and chain name, for the removed and added virtual IPs.
+ * Returns false if one of their addresses or chain names has more than one user.
  */
-function moveServiceClaims(
+function updateServiceClaims(
   claims: Map<string, number>,
-  gone: readonly VirtualIp[],
-  come: readonly VirtualIp[],
+  removed: readonly VirtualIp[],
+  added: readonly VirtualIp[],
 ): boolean {
-  for (const name of gone.flatMap(({ address, chain }) => [address, chain])) {
+  for (const name of removed.flatMap(({ address, chain }) => [address, chain])) {
     if (claims.get(name) !== 1) return false;
     claims.delete(name);
   }
-  for (const name of come.flatMap(({ address, chain }) => [address, chain])) {
+  for (const name of added.flatMap(({ address, chain }) => [address, chain])) {
     if (claims.has(name)) return false;
     claims.set(name, 1);
   }
@@ -329,14 +342,15 @@ function moveServiceClaims(
 }
 
 /**
- * Returns a copy of `list`, updated with the virtual IPs in `changed`. Skips a virtual IP that is not in `list`: it was
- * left out because it conflicts with another entry, and it must stay out.
+ * Returns a copy of `list`, updated with the virtual IPs in `changed`. A virtual IP that is not in `list` is not added,
+ * because it was left out due to a conflict with another entry.
  */
 function replaceVirtualIps(list: VirtualIp[], changed: readonly VirtualIp[]): VirtualIp[] {
   const next = list.slice();
-  for (const one of changed) {
-    const place = sortedIndexOf(next, one, compareVirtualIps);
-    if (next[place]?.address === one.address && next[place].chain === one.chain) next[place] = one;
+  for (const entry of changed) {
+    const index = sortedIndexOf(next, entry, compareVirtualIps);
+    if (next[index]?.address === entry.address && next[index].chain === entry.chain)
+      next[index] = entry;
   }
   return next;
 }
@@ -364,16 +378,16 @@ const NO_PARTS: TaskParts = {
 
 function taskParts(context: FamilyContext, task: PlannedTask): TaskParts {
   const { nodeId, taskId, addresses, isReady } = task.endpoint;
-  const isHere = nodeId === context.selfId;
-  const own = isHere ? addresses.map(({ address }) => address) : NONE;
+  const isLocal = nodeId === context.selfId;
+  const localAddresses = isLocal ? addresses.map(({ address }) => address) : NONE;
   return {
-    routes: isHere ? NONE : routesOf(context, task),
+    routes: isLocal ? NONE : routesOf(context, task),
     legs: addresses.map(({ address }) => `${address}@${nodeId}@${taskId}`),
-    ready: isReady ? own : NONE,
-    localAddresses: own,
+    ready: isReady ? localAddresses : NONE,
+    localAddresses,
     selfLoops: loopsOf(context, task),
-    publishedTasks: isHere ? publishedPortsOf(context, task) : NONE,
-    proxies: isHere || context.proxyBridges.size === 0 ? NONE : proxiesOf(context, task),
+    publishedTasks: isLocal ? publishedPortsOf(context, task) : NONE,
+    proxies: isLocal || context.proxyBridges.size === 0 ? NONE : proxiesOf(context, task),
   };
 }
 
@@ -398,11 +412,11 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
 }
 
 /**
- * Resolves conflicts between routes to the same address. If several tasks claim an address, the last task in key order
- * gets the route. If the address belongs to a node, a local task or a virtual IP, all its conflicting routes are
- * dropped, because they would divert its traffic.
+ * Resolves conflicts between routes to the same address. If several remote tasks have the address, the last task in key
+ * order gets the route. If the address also belongs to a node, a local task or a virtual IP, no remote task gets a
+ * route, because that would divert the owner's traffic.
  */
-function settledRoutes(
+function resolveRouteConflicts(
   contested: readonly MeshRoute[],
   hosts: readonly string[],
   localAddresses: readonly string[],
@@ -436,9 +450,10 @@ function publishedPortsOf(context: FamilyContext, { endpoint, published }: Plann
   const ports = context.publishedOf.get(endpoint.serviceId) ?? [];
   return ports
     .filter(
-      ({ protocol, targetPort }, place) =>
-        ports.findIndex((one) => one.protocol === protocol && one.targetPort === targetPort) ===
-        place,
+      ({ protocol, targetPort }, index) =>
+        ports.findIndex(
+          (entry) => entry.protocol === protocol && entry.targetPort === targetPort,
+        ) === index,
     )
     .map(({ protocol, targetPort }) => ({ address: published, protocol, port: targetPort }));
 }
@@ -467,27 +482,27 @@ function serviceParts(
   if (!service) return parts;
   if (context.isSparse && service.virtualIps.length + tasks.length === 0) return parts;
   const ready = tasks.filter(({ endpoint }) => endpoint.isReady);
-  const isHere = ({ endpoint }: PlannedTask) => endpoint.nodeId === context.selfId;
+  const isLocal = ({ endpoint }: PlannedTask) => endpoint.nodeId === context.selfId;
   const { balancing } = service;
   const hasAffinity = balancing?.hasAffinity === true;
   /** Returns the local tasks if the service prefers local tasks and has some. Otherwise returns all the given tasks. */
-  const nearest = (some: readonly PlannedTask[]) => {
-    const here = balancing?.isLocalFirst ? some.filter(isHere) : [];
-    return here.length > 0 ? here : some;
+  const preferLocal = (subset: readonly PlannedTask[]) => {
+    const local = balancing?.isLocalFirst ? subset.filter(isLocal) : [];
+    return local.length > 0 ? local : subset;
   };
   for (const virtualIp of service.mode === "vip" ? service.virtualIps : []) {
     const network = context.networkById.get(virtualIp.networkId);
     const bridge = context.bridges.get(virtualIp.networkId);
     if (!network || bridge === undefined || !context.isAddress(virtualIp.address)) continue;
-    const legsOf = (some: readonly PlannedTask[]) =>
+    const networkAddressesOf = (subset: readonly PlannedTask[]) =>
       uniqueAddresses(
-        some.flatMap(({ endpoint }) =>
+        subset.flatMap(({ endpoint }) =>
           endpoint.addresses
-            .filter((leg) => leg.networkId === network.id)
-            .map((leg) => leg.address),
+            .filter((attachment) => attachment.networkId === network.id)
+            .map((attachment) => attachment.address),
         ),
       );
-    const targets = legsOf(nearest(ready));
+    const targets = networkAddressesOf(preferLocal(ready));
     parts.virtualIps.push({
       serviceId,
       bridge,
@@ -496,13 +511,13 @@ function serviceParts(
       chain: `vip_${chainNamePart(serviceId)}_${bridge}`,
       targets,
       // The service's remaining tasks get no new connections but keep their existing ones.
-      unready: without(legsOf(tasks), targets),
+      unready: without(networkAddressesOf(tasks), targets),
     });
   }
-  const addressesOf = (some: readonly PlannedTask[]) =>
-    uniqueAddresses(some.flatMap(({ published }) => published ?? []));
+  const addressesOf = (subset: readonly PlannedTask[]) =>
+    uniqueAddresses(subset.flatMap(({ published }) => published ?? []));
   for (const { publish, ...port } of context.publishedOf.get(serviceId) ?? []) {
-    const targets = addressesOf(publish === "local" ? ready.filter(isHere) : nearest(ready));
+    const targets = addressesOf(publish === "local" ? ready.filter(isLocal) : preferLocal(ready));
     parts.ports.push({
       serviceId,
       ...port,
@@ -518,8 +533,8 @@ function serviceParts(
 /** Returns `addresses` without `others`, which must be a subset. */
 function without(addresses: readonly string[], others: readonly string[]): string[] {
   if (addresses.length === others.length) return [];
-  const left = new Set(others);
-  return addresses.filter((address) => !left.has(address));
+  const excluded = new Set(others);
+  return addresses.filter((address) => !excluded.has(address));
 }
 
 function compareVirtualIps(a: VirtualIp, b: VirtualIp): number {

@@ -122,9 +122,9 @@ export function mergeBlocks(family: Family, texts: readonly string[]): string[] 
     .sort((a, b) => (a.first < b.first ? -1 : a.first > b.first ? 1 : a.last > b.last ? -1 : 1));
   const merged: { first: bigint; last: bigint }[] = [];
   for (const { first, last } of ranges) {
-    const before = merged.at(-1);
-    if (before && first <= before.last + 1n) {
-      if (last > before.last) before.last = last;
+    const previous = merged.at(-1);
+    if (previous && first <= previous.last + 1n) {
+      if (last > previous.last) previous.last = last;
     } else merged.push({ first, last });
   }
   const { bits } = SYNTAX[family];

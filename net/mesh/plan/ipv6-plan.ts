@@ -63,14 +63,16 @@ export function taskInIpv6(
   { key, endpoint, published: published4 }: PlannedTask,
   networkById: ReadonlyMap<string, unknown>,
 ): PlannedTask | undefined {
-  const addresses = legsInIpv6(endpoint.addresses).filter(({ networkId }) =>
+  const addresses = addressesInIpv6(endpoint.addresses).filter(({ networkId }) =>
     networkById.has(networkId),
   );
   if (addresses.length === 0) return undefined;
   // Published ports must forward to the container's address on the network that has its default route. If Docker sets
   // an IPv6 default route, it uses the same network as for IPv4.
-  const wayOut = endpoint.addresses.find(({ address }) => address === published4)?.networkId;
-  const published = addresses.find(({ networkId }) => networkId === wayOut)?.address;
+  const defaultNetworkId = endpoint.addresses.find(
+    ({ address }) => address === published4,
+  )?.networkId;
+  const published = addresses.find(({ networkId }) => networkId === defaultNetworkId)?.address;
   return { key, endpoint: { ...endpoint, addresses }, published };
 }
 
@@ -81,13 +83,13 @@ export function servicesInIpv6(
   return new Map(
     [...services].map(([id, service]) => [
       id,
-      { ...service, virtualIps: legsInIpv6(service.virtualIps) },
+      { ...service, virtualIps: addressesInIpv6(service.virtualIps) },
     ]),
   );
 }
 
-function legsInIpv6(legs: EndpointEntry["addresses"]): EndpointEntry["addresses"] {
-  return legs.flatMap(({ networkId, address6 }) =>
+function addressesInIpv6(addresses: EndpointEntry["addresses"]): EndpointEntry["addresses"] {
+  return addresses.flatMap(({ networkId, address6 }) =>
     address6 !== undefined && isIpv6(address6) ? [{ networkId, address: address6 }] : [],
   );
 }
@@ -140,14 +142,14 @@ export function planSysctls6(
     device,
   }));
   sysctls.push({ key: "net.ipv6.conf.all.forwarding", value: 1 });
-  const of = (device: string, values: Record<string, number>) => {
+  const addSysctls = (device: string, values: Record<string, number>) => {
     for (const [name, value] of Object.entries(values)) {
       sysctls.push({ key: `net.ipv6.conf.${device}.${name}`, value, device });
     }
   };
-  for (const device of devices) of(device, { accept_ra: 0, forwarding: 1 });
+  for (const device of devices) addSysctls(device, { accept_ra: 0, forwarding: 1 });
   for (const bridge of bridges) {
-    of(bridge, { accept_ra: 0, forwarding: 1, proxy_ndp: 1 });
+    addSysctls(bridge, { accept_ra: 0, forwarding: 1, proxy_ndp: 1 });
     // Disable the kernel's default delay before it answers a proxied neighbour solicitation.
     sysctls.push({ key: `net.ipv6.neigh.${bridge}.proxy_delay`, value: 0, device: bridge });
   }

@@ -43,15 +43,15 @@ export function patchRuns<Item>(
   const owners: string[][] = [];
   const runs: (readonly Item[])[][] = [];
   const items: (readonly Item[])[] = [];
-  let place = 0;
+  let index = 0;
   let offset = 0;
   const keepUntil = (end: number) => {
     let length = 0;
-    for (let kept = place; kept < end; kept += 1) length += list.runs[kept]?.length ?? 0;
-    owners.push(list.owners.slice(place, end));
-    runs.push(list.runs.slice(place, end));
+    for (let kept = index; kept < end; kept += 1) length += list.runs[kept]?.length ?? 0;
+    owners.push(list.owners.slice(index, end));
+    runs.push(list.runs.slice(index, end));
     items.push(list.items.slice(offset, offset + length));
-    place = end;
+    index = end;
     offset += length;
   };
   for (const [owner, run] of [...changes].sort(([a], [b]) => compareText(a, b))) {
@@ -59,7 +59,7 @@ export function patchRuns<Item>(
     const old = list.owners[found] === owner ? (list.runs[found] ?? []) : [];
     if (Bun.deepEquals(old, run)) continue;
     keepUntil(found);
-    if (old.length > 0) place += 1;
+    if (old.length > 0) index += 1;
     offset += old.length;
     if (run.length === 0) continue;
     owners.push([owner]);
@@ -77,8 +77,8 @@ export function uniqueSorted<Item>(
   compare: (a: Item, b: Item) => number,
 ): Item[] {
   const sorted = items.toSorted(compare);
-  return sorted.filter((item, place) => {
-    const before = sorted[place - 1];
+  return sorted.filter((item, index) => {
+    const before = sorted[index - 1];
     return before === undefined || compare(before, item) !== 0;
   });
 }
@@ -92,17 +92,17 @@ export function patchSorted<Item>(
 ): Item[] {
   if (Bun.deepEquals(removed, added)) return list;
   const next = list.slice();
-  const isAt = (place: number, item: Item) => {
-    const there = next[place];
-    return there !== undefined && compare(there, item) === 0;
+  const isAt = (index: number, item: Item) => {
+    const existing = next[index];
+    return existing !== undefined && compare(existing, item) === 0;
   };
   for (const item of removed) {
-    const place = sortedIndexOf(next, item, compare);
-    if (isAt(place, item)) next.splice(place, 1);
+    const index = sortedIndexOf(next, item, compare);
+    if (isAt(index, item)) next.splice(index, 1);
   }
   for (const item of added) {
-    const place = sortedIndexOf(next, item, compare);
-    if (!isAt(place, item)) next.splice(place, 0, item);
+    const index = sortedIndexOf(next, item, compare);
+    if (!isAt(index, item)) next.splice(index, 0, item);
   }
   return next;
 }
@@ -117,8 +117,8 @@ export function sortedIndexOf<Item>(
   let high = list.length;
   while (low < high) {
     const middle = (low + high) >>> 1;
-    const there = list[middle];
-    if (there !== undefined && compare(there, item) < 0) low = middle + 1;
+    const existing = list[middle];
+    if (existing !== undefined && compare(existing, item) < 0) low = middle + 1;
     else high = middle;
   }
   return low;
@@ -126,8 +126,10 @@ export function sortedIndexOf<Item>(
 
 /**
  * Returns the items that were removed from `before` and the items that were added in `after`. It is fastest if the
- * lists share most item objects. `isEqual` is used only to skip a common prefix and suffix. The remaining items are
- * compared by identity, so an item replaced by an equal copy may be reported as both removed and added.
+ * lists share most item objects.
+ *
+ * `isEqual` is used only to skip a common prefix and suffix. The remaining items are compared by identity, so an item
+ * replaced by an equal copy may be reported as both removed and added.
  */
 export function differenceOf<Item>(
   before: readonly Item[],
@@ -147,11 +149,11 @@ export function differenceOf<Item>(
     newEnd -= 1;
   }
   const old = before.slice(start, oldEnd);
-  const now = after.slice(start, newEnd);
-  if (old.length === 0 || now.length === 0) return [old, now];
-  const was = new Set(old);
-  const is = new Set(now);
-  return [old.filter((item) => !is.has(item)), now.filter((item) => !was.has(item))];
+  const current = after.slice(start, newEnd);
+  if (old.length === 0 || current.length === 0) return [old, current];
+  const oldItems = new Set(old);
+  const newItems = new Set(current);
+  return [old.filter((item) => !newItems.has(item)), current.filter((item) => !oldItems.has(item))];
 }
 
 function joined<Item>(parts: readonly (readonly Item[])[]): Item[] {

@@ -42,19 +42,19 @@ export function snapshotInputs(
 
 /** Reports whether all inputs other than services and endpoints are unchanged. */
 export function isSameInputs(
-  ground: PlanInputs,
+  previous: PlanInputs,
   table: MeshTable,
   presentNetworkIds: ReadonlySet<NetworkId>,
   options: PlanOptions,
 ): boolean {
   const entries = inputEntries(table);
   return (
-    ground.settings === table.settings &&
-    ground.keys === table.keys &&
-    ground.entries.length === entries.length &&
-    entries.every((entry, place) => entry === ground.entries[place]) &&
-    isDeepStrictEqual(ground.presentNetworkIds, presentNetworkIds) &&
-    isDeepStrictEqual(ground.options, options)
+    previous.settings === table.settings &&
+    previous.keys === table.keys &&
+    previous.entries.length === entries.length &&
+    entries.every((entry, index) => entry === previous.entries[index]) &&
+    isDeepStrictEqual(previous.presentNetworkIds, presentNetworkIds) &&
+    isDeepStrictEqual(previous.options, options)
   );
 }
 
@@ -80,20 +80,20 @@ export function changedEntries<Entry>(
   map: ReadonlyMap<string, Entry>,
 ): EntryChange<Entry>[] {
   const changes = new Map<string, EntryChange<Entry>>();
-  let place = 0;
+  let index = 0;
   const skip = (key: string) => {
-    changes.set(key, { key, before: entries[place], after: undefined });
-    place += 1;
+    changes.set(key, { key, before: entries[index], after: undefined });
+    index += 1;
   };
   // Walk the map and the snapshot in parallel. A Map keeps insertion order, so any snapshot key that the walk skips has
   // been removed. New keys come at the end.
   map.forEach((after, key) => {
-    for (let seen = keys[place]; seen !== undefined && seen !== key; seen = keys[place]) skip(seen);
-    const before = place < keys.length ? entries[place] : changes.get(key)?.before;
+    for (let seen = keys[index]; seen !== undefined && seen !== key; seen = keys[index]) skip(seen);
+    const before = index < keys.length ? entries[index] : changes.get(key)?.before;
     if (before !== after) changes.set(key, { key, before, after });
     else changes.delete(key);
-    place += 1;
+    index += 1;
   });
-  for (let seen = keys[place]; seen !== undefined; seen = keys[place]) skip(seen);
+  for (let seen = keys[index]; seen !== undefined; seen = keys[index]) skip(seen);
   return [...changes.values()];
 }

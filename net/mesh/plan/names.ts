@@ -21,9 +21,9 @@ export const NFT_TABLE = "shoal";
 /** The protocol number of shoal's routes: `ip route show proto 117` lists them. */
 export const ROUTE_PROTOCOL = 117;
 /**
- * The priority of the `ip rule` that lets replies marked by shoal skip the routing rules of other software. Without the
- * rule, VPNs would route these packets through their own tables. For example, Tailscale's fwmark equals shoal's mark
- * for node index 8. The priority must be below 100, where NetBird's rules start.
+ * The priority of the `ip rule` that lets replies marked by shoal skip the routing rules of other software. Without it,
+ * a VPN could route these packets through its own table. For example, Tailscale's fwmark equals shoal's mark for node
+ * index 8. The priority must be below 100, where NetBird's rules start.
  */
 export const RULE_BYPASS_PRIORITY = 90;
 /**
@@ -36,8 +36,9 @@ export const RULE_OVERLAY_PRIORITY = 19_997;
 /** The priority of the `ip rule` that lets packets without shoal's fwmark skip the per-peer rules. */
 export const RULE_GATE_PRIORITY = 19_999;
 /**
- * The base priority of the `ip rule`s that route replies back through the peer that a client connected to. A peer's
- * rule has this priority plus the peer's node index. Peers with an index above 4,095 have no rule.
+ * The base priority of the per-peer `ip rule`s. When an external client connects through a peer, that peer's rule
+ * routes the replies back to it. The rule's priority is this value plus the peer's node index. Peers with an index
+ * above 4,095 have no rule.
  */
 export const RULE_PEER_PRIORITY = 20_000;
 /**
@@ -70,7 +71,7 @@ export const RULE_ENCRYPTED_PRIORITY = 25_000;
 export const RULE_ENCRYPTED_CLOSE_PRIORITY = RULE_ENCRYPTED_PRIORITY + MARKED_INDEX_MAX + 1;
 /**
  * The routing table for traffic from encrypted networks to other nodes' overlay addresses. It uses the encrypted VXLAN
- * device. Each peer also has a table for replies to its clients, whose number is this value plus the peer's node index.
+ * device. This value plus a peer's node index is the table that routes replies back through that peer.
  */
 export const ENCRYPTED_TABLE = 117_020_000;
 
@@ -134,10 +135,11 @@ export function encryptedPort(dataPathPort: number): number {
 }
 
 /**
- * Base addresses for shoal's own devices. A node's address is the base address plus its node index.
- * - `marked` is a link-local block, used for indexes up to 4,095.
- * - `beyond` is in the reserved range 240.0.0.0/4. It is used for higher indexes, which do not fit in the link-local
- *   block.
+ * The base addresses from which shoal's own devices get their addresses. A node's address is the base plus its node
+ * index.
+ * - `marked` is the base for indexes up to 4,095. It is link-local.
+ * - `beyond` is the base for higher indexes, which do not fit in the link-local block. It is in the reserved range
+ *   240.0.0.0/4.
  */
 type IndexBlocks = { marked: number; beyond: number };
 const PROBE_BLOCKS: IndexBlocks = { marked: 0xa9fe_1000, beyond: 0xf054_0000 };
@@ -175,8 +177,8 @@ export function natTunnelAddress(index: number): string {
 export function natTunnelIndex(address: number): number | undefined {
   const { marked, beyond } = NAT_TUNNEL_BLOCKS;
   const index = address - (address < beyond ? marked : beyond);
-  const isOne = index >= 1 && index <= NODE_INDEX_MAX && isMarked({ index }) === address < beyond;
-  return isOne ? index : undefined;
+  const isValid = index >= 1 && index <= NODE_INDEX_MAX && isMarked({ index }) === address < beyond;
+  return isValid ? index : undefined;
 }
 
 export function isNatTunnelAddress(address: string): boolean {
@@ -184,8 +186,8 @@ export function isNatTunnelAddress(address: string): boolean {
 }
 
 /**
- * Returns the UDP port on which the NAT tunnel listens: the data path port + 3. An offset of 2 is avoided, because it
- * would give 4791 by default, which is the port for RDMA.
+ * Returns the UDP port on which the NAT tunnel listens: the data path port + 3. An offset of 2 would give 4791 by
+ * default, which is the port for RDMA.
  */
 export function natTunnelPort(dataPathPort: number): number {
   return dataPathPort + 3;
@@ -227,9 +229,8 @@ export function meshAddress6(meshAddress: string): string {
 const ENCRYPTED_PREFIX6 = 0xfe80_0000_0000_0000_0000_736fn << 32n;
 
 /**
- * Returns the IPv6 next hop for reaching a node over the encrypted VXLAN device. The next hop is a link-local address.
- * The node's regular overlay address cannot be used: it is routed over the unencrypted device, so the kernel would
- * reject it as a next hop on another device.
+ * Returns the IPv6 next hop for reaching a node over the encrypted VXLAN device. It is a link-local address, because
+ * the kernel would reject the node's regular overlay address here: that address is routed over the unencrypted device.
  */
 export function encryptedGateway6(meshAddress: string): string {
   const value = parseIpv4(meshAddress);

@@ -44,10 +44,10 @@ export type Hop = {
 export function peerRoutes(hops: readonly Hop[], source: string): MeshRoute[] {
   return hops.flatMap((hop) => {
     const { clear: via, meshAddress } = hop;
-    const way = { destination: hostBlock(meshAddress), table: "main", source };
+    const route = { destination: hostBlock(meshAddress), table: "main", source };
     return [
       // If the destination is also the next hop, as it is in IPv6, the route needs no `via`.
-      via === meshAddress ? way : { ...way, via },
+      via === meshAddress ? route : { ...route, via },
       ...returnRoute(hop, RETURN_TABLE, { via }),
     ];
   });
@@ -60,15 +60,15 @@ export function peerRoutes(hops: readonly Hop[], source: string): MeshRoute[] {
 function returnRoute(
   hop: Hop,
   firstTable: number,
-  way: Pick<MeshRoute, "via" | "device">,
+  route: Pick<MeshRoute, "via" | "device">,
 ): MeshRoute[] {
   if (!isMarked(hop)) return [];
-  return [{ destination: "default", table: String(firstTable + hop.index), ...way }];
+  return [{ destination: "default", table: String(firstTable + hop.index), ...route }];
 }
 
 /**
- * The `ip rule` that lets replies marked by shoal skip the routing rules of other software, such as VPNs. The rule does
- * not match an fwmark with extra bits set, because such a mark belongs to other software.
+ * The `ip rule` that lets replies marked by shoal skip the routing rules of other software, such as VPNs. It does not
+ * match if the fwmark has any bits set that shoal does not use, because such a mark belongs to other software.
  */
 export const bypassRule = {
   priority: RULE_BYPASS_PRIORITY,

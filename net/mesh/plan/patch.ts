@@ -36,8 +36,8 @@ export type PlanState = {
   ipv4: FamilyState;
   ipv6?: FamilyState;
   /**
-   * `inIpv4` converts a task's endpoint to its IPv4 form, and `inIpv6` converts that result to IPv6. Each returns
-   * undefined if the task is not configured in that address family.
+   * Functions that convert a task's endpoint for each address family. `inIpv6` takes the result of `inIpv4`. Each
+   * returns undefined if the task is not configured in that family.
    */
   inIpv4(key: string, endpoint: EndpointEntry): PlannedTask | undefined;
   inIpv6(task: PlannedTask): PlannedTask | undefined;
@@ -120,7 +120,8 @@ function idsOf(...services: (ServiceEntry | undefined)[]): string[] {
 
 /**
  * Applies the service changes to the IPv4 services and published ports, and returns the result. Returns undefined if
- * any entries conflict, before or after the changes. The caller must then recompute everything to resolve the conflict.
+ * there is a conflict before or after the changes, such as two services with the same port. The caller must then
+ * recompute everything.
  */
 function contextAfter(
   last: PlanState,
@@ -138,13 +139,13 @@ function contextAfter(
     publishedOf.delete(before.serviceId);
     for (const port of before.ports) last.portsTaken.delete(portKey(port));
   }
-  const come = changes.flatMap(({ after }) => after ?? []);
-  for (const service of come) {
+  const added = changes.flatMap(({ after }) => after ?? []);
+  for (const service of added) {
     if (services.has(service.serviceId)) return undefined;
     services.set(service.serviceId, service);
   }
   const conflicts: string[] = [];
-  for (const [id, ports] of choosePorts(come, last.portsTaken, conflicts))
+  for (const [id, ports] of choosePorts(added, last.portsTaken, conflicts))
     publishedOf.set(id, ports);
   return conflicts.length > 0 ? undefined : { ...context, services, publishedOf };
 }
@@ -165,23 +166,23 @@ function contextInIpv6(
  * result. The desired state must then be recomputed from scratch.
  */
 function updateLocalAddressCounts(last: PlanState, changes: readonly TaskChange[]): boolean {
-  const { localAddressCounts: legsHere } = last;
+  const { localAddressCounts } = last;
   const before = new Map<NetworkId, number>();
-  const move = (task: PlannedTask | undefined, by: number) => {
+  const adjust = (task: PlannedTask | undefined, delta: number) => {
     if (task?.endpoint.nodeId !== last.ipv4.context.selfId) return;
     for (const { networkId } of task.endpoint.addresses) {
-      const count = legsHere.get(networkId) ?? 0;
+      const count = localAddressCounts.get(networkId) ?? 0;
       if (!before.has(networkId)) before.set(networkId, count);
-      legsHere.set(networkId, count + by);
+      localAddressCounts.set(networkId, count + delta);
     }
   };
   for (const change of changes) {
-    move(change.before, -1);
-    move(change.after, 1);
+    adjust(change.before, -1);
+    adjust(change.after, 1);
   }
   return [...before].every(
     ([id, count]) =>
-      last.inputs.presentNetworkIds.has(id) || count > 0 === (legsHere.get(id) ?? 0) > 0,
+      last.inputs.presentNetworkIds.has(id) || count > 0 === (localAddressCounts.get(id) ?? 0) > 0,
   );
 }
 

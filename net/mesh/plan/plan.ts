@@ -167,9 +167,9 @@ export type FilterPlan = {
   balance: "random" | "increment";
   hasBrNetfilter: boolean;
   /**
-   * True if this node's index is above 4,095. Peers route replies back to a node by storing its index in the packet
-   * mark, and a higher index does not fit. Such a node must masquerade connections from its published ports to remote
-   * tasks.
+   * True if this node's index is above 4,095. Such a node must masquerade connections from its published ports to
+   * remote tasks. The reason is that peers route replies back to a node by its index in the packet mark, which has only
+   * 12 bits for it.
    */
   isBeyondMarks?: true;
   /** The other nodes. `address` is the underlay address, and `mac` is the source MAC of their VXLAN frames. */
@@ -190,9 +190,9 @@ export type FilterPlan = {
   /** The addresses of local tasks. A task may be balanced to itself, which needs hairpin NAT. */
   localAddresses: string[];
   /**
-   * Pairs of a node's host address and a task on that node that has published ports. Connections from that address to
-   * that task are masqueraded. Otherwise the node would drop the forwarded packets, because their source is its own
-   * address.
+   * Pairs of a node's host address and a task on that node that has published ports. If that node connects to a
+   * published port here and is balanced to its own task, the connection is masqueraded. Otherwise that node would drop
+   * the packets, because their source is its own address.
    */
   selfLoops: { node: string; task: string }[];
   /** The target ports of local tasks that are behind published ports. */
@@ -234,8 +234,8 @@ export type FilterPlan = {
  */
 export function markedMacs(peers: FilterPlan["peers"]): { mac: string; index: number }[] {
   return peers.filter(isMarked).flatMap(({ index, mac, encryptedMac }) => {
-    const one = { mac, index };
-    return encryptedMac === undefined ? [one] : [one, { mac: encryptedMac, index }];
+    const plain = { mac, index };
+    return encryptedMac === undefined ? [plain] : [plain, { mac: encryptedMac, index }];
   });
 }
 
@@ -309,7 +309,7 @@ type Choices = {
   peers: Peer[];
   networks: OverlayNetwork[];
   presentIds: ReadonlySet<NetworkId>;
-  isCarried(network: Network | undefined): boolean;
+  isSupported(network: Network | undefined): boolean;
   hasEncryption: boolean;
   services: ReadonlyMap<string, ServiceEntry>;
   publishedOf: ReadonlyMap<string, PortEntry[]>;
@@ -331,15 +331,15 @@ function planAll(
   const networks = chooseNetworks(table, conflicts);
   const networkById = new Map(networks.map((network) => [network.id, network]));
   // A node that cannot encrypt ignores encrypted networks, so their packets are never sent in plaintext.
-  const isCarried = (network: Network | undefined) =>
+  const isSupported = (network: Network | undefined) =>
     network !== undefined && (options.canEncrypt === true || !isEncrypted(network));
   const services = servicesInOrder(table, conflicts);
   const portsTaken = new Set<string>();
   const publishedOf = choosePorts(services.values(), portsTaken, conflicts);
 
   const nodeIds = new Set([self, ...peers].map(({ nodeId }) => nodeId));
-  const isUsable = (leg: EndpointEntry["addresses"][number]) =>
-    isCarried(networkById.get(leg.networkId)) && isIpv4(leg.address);
+  const isUsable = (attachment: EndpointEntry["addresses"][number]) =>
+    isSupported(networkById.get(attachment.networkId)) && isIpv4(attachment.address);
   const inIpv4 = (key: string, entry: EndpointEntry): PlannedTask | undefined => {
     if (!nodeIds.has(entry.nodeId)) return undefined;
     const endpoint = entry.addresses.every(isUsable)
@@ -351,11 +351,11 @@ function planAll(
     const entry = table.endpoints.get(key);
     return (entry && inIpv4(key, entry)) ?? [];
   });
-  const legsHere = countLocalAddresses(tasks, self);
+  const localAddressCounts = countLocalAddresses(tasks, self);
   // Also include networks that Docker has not created yet, if a task on this node needs them. Their routes then exist
   // before the first packet is sent.
-  const presentIds = new Set([...presentNetworkIds, ...legsHere.keys()]);
-  const present = networks.filter((network) => presentIds.has(network.id) && isCarried(network));
+  const presentIds = new Set([...presentNetworkIds, ...localAddressCounts.keys()]);
+  const present = networks.filter((network) => presentIds.has(network.id) && isSupported(network));
 
   const encryption = options.canEncrypt
     ? planEncryption({
@@ -406,13 +406,13 @@ function planAll(
     conflicts,
   );
   const common = commonFilter({ self, peers, encryption }, settings.dataPathPort, options);
-  const six = planIpv6(
+  const ipv6 = planIpv6(
     {
       self,
       peers,
       networks,
       presentIds,
-      isCarried,
+      isSupported,
       hasEncryption: encryption !== undefined,
       services,
       publishedOf,
@@ -424,7 +424,7 @@ function planAll(
   );
 
   const { dataPathPort } = settings;
-  const passage = planNatTunnel(table, self, { peers, dataPathPort, mtu: options.underlayMtu });
+  const natTunnel = planNatTunnel(table, self, { peers, dataPathPort, mtu: options.underlayMtu });
   const fixed: FixedPlan = {
     ...meshDevice(self, peers, dataPathPort, options.underlayMtu),
     routes: [
@@ -437,7 +437,7 @@ function planAll(
     sysctls: [
       ...planSysctls(present, options),
       ...(encryption ? deviceSysctls(ENCRYPTED_DEVICE) : []),
-      ...(six?.sysctls ?? []),
+      ...(ipv6?.sysctls ?? []),
     ],
     filter: {
       family: "ipv4",
@@ -446,9 +446,9 @@ function planAll(
       ...networkParts(networks, present),
       ...encryptedParts(networks),
     },
-    ...(six ? { six: six.fixed } : {}),
+    ...(ipv6 ? { six: ipv6.fixed } : {}),
     ...(encryption ? { encryption } : {}),
-    ...(passage ? { passage } : {}),
+    ...(natTunnel ? { passage: natTunnel } : {}),
     conflicts,
   };
   return {
@@ -458,24 +458,24 @@ function planAll(
     portsTaken,
     fixed,
     ipv4,
-    ...(six ? { ipv6: six.state } : {}),
+    ...(ipv6 ? { ipv6: ipv6.state } : {}),
     inIpv4,
-    inIpv6: (task) => six?.view(task),
-    localAddressCounts: legsHere,
-    plan: withLists(fixed, ipv4, six?.state),
+    inIpv6: (task) => ipv6?.view(task),
+    localAddressCounts,
+    plan: withLists(fixed, ipv4, ipv6?.state),
   };
 }
 
 /** Counts the addresses that this node's tasks have on each network. */
 function countLocalAddresses(tasks: readonly PlannedTask[], self: Peer): Map<NetworkId, number> {
-  const legsHere = new Map<NetworkId, number>();
+  const localAddressCounts = new Map<NetworkId, number>();
   for (const { endpoint } of tasks) {
     if (endpoint.nodeId !== self.nodeId) continue;
     for (const { networkId } of endpoint.addresses) {
-      legsHere.set(networkId, (legsHere.get(networkId) ?? 0) + 1);
+      localAddressCounts.set(networkId, (localAddressCounts.get(networkId) ?? 0) + 1);
     }
   }
-  return legsHere;
+  return localAddressCounts;
 }
 
 /** Returns the filter settings that IPv4 and IPv6 share. */
@@ -593,14 +593,16 @@ function planIpv6(
   const networks = networksInIpv6(choices.networks, conflicts);
   const networkById = new Map(networks.map((network) => [network.id, network]));
   const present = networks.filter(
-    (network) => presentIds.has(network.id) && choices.isCarried(network),
+    (network) => presentIds.has(network.id) && choices.isSupported(network),
   );
   const view = (task: PlannedTask) => taskInIpv6(task, networkById);
   const source = meshAddress6(self.meshAddress);
   const hops = peers.map((peer) => hopInIpv6(peer));
   const meshAddresses = uniqueAddresses([source, ...hops.map(({ meshAddress }) => meshAddress)]);
   const bridges = bridgesOf(present);
-  const madeBridges = [...bridges.values()].filter((name) => options.devices?.has(name) ?? true);
+  const existingBridges = [...bridges.values()].filter(
+    (name) => options.devices?.has(name) ?? true,
+  );
   const state = planFamily(
     {
       selfId: self.nodeId,
@@ -615,7 +617,7 @@ function planIpv6(
         ]),
       ),
       bridges,
-      proxyBridges: new Set(madeBridges),
+      proxyBridges: new Set(existingBridges),
       services: servicesInIpv6(choices.services),
       publishedOf: choices.publishedOf,
       isSparse: true,
@@ -644,7 +646,7 @@ function planIpv6(
             address: source,
             prefixLength: 128,
           })),
-          ...madeBridges.map((device) => ({
+          ...existingBridges.map((device) => ({
             device,
             address: BRIDGE_LINK_LOCAL,
             prefixLength: 64,
@@ -695,11 +697,11 @@ export function publishAddressOf(
 ): string | undefined {
   // Use the network with the container's default route, so that requests and replies cross the same bridge.
   let best: { network: Network; address: string } | undefined;
-  for (const leg of endpoint.addresses) {
-    const network = networkById.get(leg.networkId);
+  for (const attachment of endpoint.addresses) {
+    const network = networkById.get(attachment.networkId);
     if (!network || network.spec.Internal) continue;
     if (!best || compareDefaultRoutePriority(network, best.network) < 0) {
-      best = { network, address: leg.address };
+      best = { network, address: attachment.address };
     }
   }
   return best?.address;
