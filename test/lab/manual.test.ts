@@ -15,6 +15,8 @@ const IMAGES = ["nginx", "alpine", "postgres:17"];
 const NOT_RUN = new Map([
   ["./install.sh --check", "needs systemd: test/lab/install.test.ts"],
   ["./install.sh --binary ./shoal", "needs systemd: test/lab/install.test.ts"],
+  ["systemctl reboot", "needs systemd: test/lab/systemd-shutdown.test.ts"],
+  ["systemctl stop shoal", "needs systemd: test/lab/systemd-install.test.ts"],
   ["shoal upgrade --to", "needs a second binary: test/lab/site-upgrade.test.ts"],
   ["install -d -m 700 /etc/shoal", "needs systemd: test/lab/bootstrap.test.ts"],
   [
@@ -28,6 +30,9 @@ const NOT_RUN = new Map([
   ["shoal ui", "runs until it is stopped: test/lab/console.test.ts"],
   ["shoal restore cluster.backup", "needs a host outside any cluster: test/lab/recovery.test.ts"],
 ]);
+
+/** These lab hosts share the machine's processes and kernel, so such commands could affect the machine itself. */
+const CONTROLS_HOST = /(^|[\s;&|])(systemctl|reboot|poweroff|halt|shutdown)(\s|$)/m;
 
 type Example = { page: string; text: string };
 
@@ -87,6 +92,7 @@ E
 
   for (const example of examples.filter((one) => reasonOf(one) === undefined)) {
     test(titleOf(example), async () => {
+      expect(example.text, "list this example in NOT_RUN").not.toMatch(CONTROLS_HOST);
       const script = example.text
         .replaceAll("edge7", "h3")
         // Not every test machine has these devices or allows privileged containers.
