@@ -59,8 +59,11 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
   const keepalive = startKeepalive({
     tickMs: options.tickMs,
     onTick: () => writer.addIfIdle(encodeMessage({ kind: "ping" })),
-    onSilent: (ticks) => {
-      channel.close(`keepalive timeout: the peer sent nothing for ${ticks} s`, "keepalive-timeout");
+    onSilent: (silentMs) => {
+      channel.close(
+        `keepalive timeout: the peer sent nothing for ${silentMs / 1_000} s`,
+        "keepalive-timeout",
+      );
       socket.destroy();
     },
   });

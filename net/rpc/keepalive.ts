@@ -38,14 +38,14 @@ export type Keepalive = {
 export function startKeepalive(options: {
   tickMs?: number | undefined;
   onTick(): void;
-  onSilent(ticks: number): void;
+  onSilent(silentMs: number): void;
 }): Keepalive {
   let tickMs = options.tickMs ?? TICK_MS;
   let missedTicks = 0;
   let isStopped = false;
   const tick = () => {
     if (missedTicks >= MISSED_TICKS_MAX) {
-      options.onSilent(missedTicks);
+      options.onSilent(missedTicks * tickMs);
       return;
     }
     missedTicks++;
