@@ -310,8 +310,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a status is forgotten before it was taken",
     simulator: "cluster",
     file: "agent/node/session/status-report.ts",
-    find: "    const batch = [...waiting.entries()].slice(0, batchMax);\n",
-    replace: "    const batch = [...waiting.entries()].slice(0, batchMax);\n    forget(batch);\n",
+    find: "    const batch = [...queued.entries()].slice(0, batchMax);\n",
+    replace: "    const batch = [...queued.entries()].slice(0, batchMax);\n    forget(batch);\n",
   },
   {
     name: "a returning node keeps tasks that were replaced",

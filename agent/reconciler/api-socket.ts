@@ -25,12 +25,12 @@ export function sharedSocketOf(agent: string): string {
 }
 
 /** The conventional path of the Docker socket, recognized even if the engine is configured to use another. */
-const USUAL = "/run/docker.sock";
+const DEFAULT_SOCKET_PATH = "/run/docker.sock";
 /**
  * The mount propagation modes that propagate to the host. With these, mounting shoal's socket inside a bind-mounted
  * directory would also replace the host's socket.
  */
-const TO_HOST = new Set(["shared", "rshared"]);
+const HOST_PROPAGATING_MODES = new Set(["shared", "rshared"]);
 
 /**
  * Redirects bind mounts of the Docker socket to shoal's API socket. Some users mount the socket's parent directory
@@ -38,12 +38,17 @@ const TO_HOST = new Set(["shared", "rshared"]);
  * directory.
  */
 export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
-  const files = new Set([USUAL, sockets.engine, sockets.agent].map(canonical));
+  const files = new Set([DEFAULT_SOCKET_PATH, sockets.engine, sockets.agent].map(canonical));
   const folders = new Map([sockets.engine, sockets.agent].map((path) => [folderOf(path), path]));
   const extra: Record<string, unknown>[] = [];
-  const addTo = (source: string, target: string, isReadOnly: boolean, propagation: string) => {
+  const overlaySocketIn = (
+    source: string,
+    target: string,
+    isReadOnly: boolean,
+    propagation: string,
+  ) => {
     const socket = folders.get(canonical(source));
-    if (socket === undefined || TO_HOST.has(propagation)) return;
+    if (socket === undefined || HOST_PROPAGATING_MODES.has(propagation)) return;
     const mount = { Type: "bind", Source: sockets.shared, Target: join(target, basename(socket)) };
     extra.push(isReadOnly ? { ...mount, ReadOnly: true } : mount);
   };
@@ -53,7 +58,7 @@ export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
     if (Type !== "bind" || typeof Source !== "string" || typeof Target !== "string") return mount;
     const options = { ...(BindOptions as Record<string, unknown> | undefined) };
     if (!files.has(canonical(Source))) {
-      addTo(Source, Target, mount["ReadOnly"] === true, String(options["Propagation"]));
+      overlaySocketIn(Source, Target, mount["ReadOnly"] === true, String(options["Propagation"]));
       return mount;
     }
     // If the socket is missing, fail instead of creating a directory at its path.
@@ -62,12 +67,12 @@ export function shareApiSocket(host: HostConfig, sockets: ApiSockets): void {
   });
   if (host.Binds) {
     host.Binds = host.Binds.map((bind) => {
-      const [source = "", target = "", words = ""] = bind.split(":");
+      const [source = "", target = "", optionText = ""] = bind.split(":");
       if (files.has(canonical(source)))
         return [sockets.shared, ...bind.split(":").slice(1)].join(":");
-      const options = words.split(",");
-      const propagation = options.find((word) => TO_HOST.has(word)) ?? "";
-      addTo(source, target, options.includes("ro"), propagation);
+      const options = optionText.split(",");
+      const propagation = options.find((word) => HOST_PROPAGATING_MODES.has(word)) ?? "";
+      overlaySocketIn(source, target, options.includes("ro"), propagation);
       return bind;
     });
   }

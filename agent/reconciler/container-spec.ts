@@ -197,7 +197,7 @@ export function containerPlan(input: ContainerInput): ContainerPlan {
       Cmd: nonEmpty(spec.Args),
       Hostname: spec.Hostname
         ? expandTemplate(spec.Hostname, { ...context, of: "the hostname" })
-        : ownHostname(task),
+        : slotHostname(task),
       Env: nonEmpty([
         ...(spec.Env ?? []).map((line) => expandVariable(line, context)),
         ...resourceEnvironment(task.genericResources ?? []),
@@ -285,7 +285,7 @@ function entrypointOf({ Command }: ContainerSpec): string[] | undefined {
  * Returns the default hostname for a task of a stateful service, which is derived from its slot. Returns undefined for
  * other tasks, and if the container shares the host's UTS namespace.
  */
-function ownHostname(task: Task): string | undefined {
+function slotHostname(task: Task): string | undefined {
   return task.spec.ContainerSpec.EngineOptions?.UTSMode === "host" ? undefined : slotNameOf(task);
 }
 
@@ -319,8 +319,9 @@ function networkLegs(input: ContainerInput): Leg[] {
     const network = requireNetwork(input, attachment.networkId);
     if (network.predefined) continue;
     const dockerNetwork = input.dockerNetworkName(network);
-    const wish = input.task.spec.Networks?.find(({ Target }) => Target === network.id);
-    const options = wish?.DriverOpts === undefined ? {} : { DriverOpts: wish.DriverOpts };
+    const specAttachment = input.task.spec.Networks?.find(({ Target }) => Target === network.id);
+    const options =
+      specAttachment?.DriverOpts === undefined ? {} : { DriverOpts: specAttachment.DriverOpts };
     if (isNodeLocal(network)) {
       const name = input.task.serviceName;
       const Aliases = [...new Set([name, `tasks.${name}`, ...attachment.aliases])];
@@ -365,18 +366,18 @@ function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[
   const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");
   const [first] = legs;
   const overlay = legs.find(({ network }) => !isNodeLocal(network) && !network.spec.Internal);
-  const wanted = (isPublished && overlay) || first;
-  if (!first || !wanted || wanted.network.spec.Internal || legs.length === 1) return legs;
+  const preferred = (isPublished && overlay) || first;
+  if (!first || !preferred || preferred.network.spec.Internal || legs.length === 1) return legs;
   const major = Number.parseInt(platform.engineVersion ?? "", 10);
   if (major < GW_PRIORITY_ENGINE) {
-    if (wanted === first) return legs;
+    if (preferred === first) return legs;
     throw new ClusterError(
       "invalid-argument",
-      `Cannot publish ports in ingress mode from network "${first.network.spec.Name}": Docker Engine ${platform.engineVersion} takes the default route from the first network in name order, and "${first.network.spec.Name}" sorts before "${wanted.network.spec.Name}"; rename the network, publish with mode=host, or upgrade to Docker Engine ${GW_PRIORITY_ENGINE}`,
+      `Cannot publish ports in ingress mode from network "${first.network.spec.Name}": Docker Engine ${platform.engineVersion} takes the default route from the first network in name order, and "${first.network.spec.Name}" sorts before "${preferred.network.spec.Name}"; rename the network, publish with mode=host, or upgrade to Docker Engine ${GW_PRIORITY_ENGINE}`,
     );
   }
   return legs.map((leg) =>
-    leg === wanted ? { ...leg, endpoint: { ...leg.endpoint, GwPriority: 1 } } : leg,
+    leg === preferred ? { ...leg, endpoint: { ...leg.endpoint, GwPriority: 1 } } : leg,
   );
 }
 
@@ -493,11 +494,11 @@ const MOUNT_OPTIONS_SINCE: readonly [part: string, option: string, sinceEngine: 
  * Engines before version 23 lack the CreateMountpoint option, so a mount that uses it goes into Binds, which always
  * creates a missing source.
  */
-function splitMounts(given: Record<string, unknown>[], engineVersion: string | undefined) {
+function splitMounts(specMounts: Record<string, unknown>[], engineVersion: string | undefined) {
   const binds: string[] = [];
   const mounts: Record<string, unknown>[] = [];
   const isOld = Number.parseInt(engineVersion ?? "", 10) < CREATE_MOUNTPOINT_ENGINE;
-  for (const mount of given) {
+  for (const mount of specMounts) {
     const target = textOf(mount["Target"]) ?? "";
     if (mount["Type"] === "image") {
       requireEngine(`image mount ${target}`, { sinceEngine: 28 }, engineVersion);
@@ -508,8 +509,11 @@ function splitMounts(given: Record<string, unknown>[], engineVersion: string | u
     }
     const options = recordOf(mount["BindOptions"]);
     if (mount["Type"] === "bind" && options?.["CreateMountpoint"] === true && isOld) {
-      const words = [mount["ReadOnly"] === true ? "ro" : "rw", textOf(options["Propagation"])];
-      binds.push(`${textOf(mount["Source"])}:${target}:${words.filter(Boolean).join(",")}`);
+      const bindOptions = [
+        mount["ReadOnly"] === true ? "ro" : "rw",
+        textOf(options["Propagation"]),
+      ];
+      binds.push(`${textOf(mount["Source"])}:${target}:${bindOptions.filter(Boolean).join(",")}`);
     } else mounts.push(mount);
   }
   return { binds, mounts };
@@ -533,12 +537,12 @@ function swapLimits(resources: TaskSpec["Resources"]): Partial<HostConfig> {
 
 /** Expands the templates in every string of a value, including map keys and list items. */
 function expandAll<T>(value: T, context: TemplateContext): T {
-  const expand = (one: unknown): unknown => {
-    if (typeof one === "string") return expandTemplate(one, context);
-    if (Array.isArray(one)) return one.map(expand);
-    if (typeof one !== "object" || one === null) return one;
+  const expand = (item: unknown): unknown => {
+    if (typeof item === "string") return expandTemplate(item, context);
+    if (Array.isArray(item)) return item.map(expand);
+    if (typeof item !== "object" || item === null) return item;
     return Object.fromEntries(
-      Object.entries(one).map(([key, field]) => [expandTemplate(key, context), expand(field)]),
+      Object.entries(item).map(([key, field]) => [expandTemplate(key, context), expand(field)]),
     );
   };
   // The cast is safe because only the contents of strings change.
@@ -604,7 +608,9 @@ function payloadContext(
 ): TemplateContext {
   const payloadOf = `${self.kind.toLowerCase()} ${self.objectName}`;
   const other = (kind: FileReference["kind"], target: string): string => {
-    const found = task.references.find((one) => one.kind === kind && one.fileName === target);
+    const found = task.references.find(
+      (candidate) => candidate.kind === kind && candidate.fileName === target,
+    );
     if (found) return new TextDecoder().decode(found.data);
     // Leave the requested target out of the error, because it comes from the template's contents, which may be secret.
     throw new ClusterError(
@@ -619,7 +625,7 @@ function payloadContext(
       secret: ([target]) => other("Secret", target ?? ""),
       config: ([target]) => other("Config", target ?? ""),
       env: ([variable]) => {
-        const line = task.env.find((one) => one.startsWith(`${variable}=`));
+        const line = task.env.find((candidate) => candidate.startsWith(`${variable}=`));
         return line ? expandVariable(line, task.context).slice(`${variable}=`.length) : "";
       },
     },
@@ -629,13 +635,13 @@ function payloadContext(
 function fileReference(
   reference: Record<string, unknown>,
   kind: "Secret" | "Config",
-  known: ReadonlyMap<string, Secret>,
+  objects: ReadonlyMap<string, Secret>,
 ) {
   const file = recordOf(reference["File"]);
   // A reference without a file is a runtime config, used only for Windows credential specs.
   if (!file) return undefined;
   const id = textOf(reference[`${kind}ID`]) ?? "";
-  const object = known.get(id);
+  const object = objects.get(id);
   if (!object) {
     const name = textOf(reference[`${kind}Name`]) ?? id;
     throw new ClusterError(
@@ -715,7 +721,7 @@ type Defined<T> = { [K in keyof T]?: Exclude<T[K], undefined> };
 
 /** Removes the undefined fields, so that none can reach the engine as a JSON null. */
 function definedOnly<T extends object>(object: T): Defined<T> {
-  // Object.fromEntries() loses the field types.
+  // The cast is needed because Object.fromEntries() loses the field types.
   return Object.fromEntries(
     Object.entries(object).filter(([, value]) => value !== undefined),
   ) as Defined<T>;

@@ -21,34 +21,34 @@ export type DesiredSet = {
   forget(): void;
 };
 
-export function createDesiredSet(journal: LocalStore): DesiredSet {
-  const items = new Map(journal.assignments().map((item) => [item.key, item]));
-  let wanted = desiredStateOf(items);
-  let attached = attachedNetworks(items, wanted.settings?.nodeId);
+export function createDesiredSet(store: LocalStore): DesiredSet {
+  const items = new Map(store.assignments().map((item) => [item.key, item]));
+  let desired = desiredStateOf(items);
+  let attached = attachedNetworks(items, desired.settings?.nodeId);
   const change = ({ isComplete, put, removed }: AssignmentChange) => {
     if (isComplete) items.clear();
     for (const key of removed) items.delete(key);
     for (const item of put) items.set(item.key, item);
-    wanted = desiredStateOf(items);
-    attached = attachedNetworks(items, wanted.settings?.nodeId);
+    desired = desiredStateOf(items);
+    attached = attachedNetworks(items, desired.settings?.nodeId);
   };
   return {
-    now: () => wanted,
+    now: () => desired,
     attachedNetworks: () => attached,
-    applyChange: ({ isComplete, ...told }) => {
-      const put = told.put.map((item) => withMonotonicState(items.get(item.key), item));
-      const removed = told.removed.filter((key) => items.has(key));
+    applyChange: ({ isComplete, ...update }) => {
+      const put = update.put.map((item) => withMonotonicState(items.get(item.key), item));
+      const removed = update.removed.filter((key) => items.has(key));
       if (!isComplete && put.length + removed.length === 0) return false;
-      journal.putAssignments({ isComplete, put, removed });
+      store.putAssignments({ isComplete, put, removed });
       change({ isComplete, put, removed });
       return true;
     },
     unassignAll: () => {
       const put = [...items.values()].filter((item) => item.kind === "settings");
       if (put.length === 0) return false;
-      const settingsAlone = { isComplete: true, put, removed: [] };
-      journal.putAssignments(settingsAlone);
-      change(settingsAlone);
+      const settingsOnly = { isComplete: true, put, removed: [] };
+      store.putAssignments(settingsOnly);
+      change(settingsOnly);
       return true;
     },
     forget: () => change({ isComplete: true, put: [], removed: [] }),
@@ -61,30 +61,30 @@ export function createDesiredSet(journal: LocalStore): DesiredSet {
  * (core/dispatcher/withdrawal.ts).
  */
 function withMonotonicState(
-  known: AssignmentItem | undefined,
+  previous: AssignmentItem | undefined,
   item: AssignmentItem,
 ): AssignmentItem {
-  if (known?.kind !== "task" || item.kind !== "task") return item;
-  const { desiredState } = known.body;
-  const isBack = TASK_STATE_ORDER[item.body.desiredState] < TASK_STATE_ORDER[desiredState];
-  return isBack ? { ...item, body: { ...item.body, desiredState } } : item;
+  if (previous?.kind !== "task" || item.kind !== "task") return item;
+  const { desiredState } = previous.body;
+  const movesBackwards = TASK_STATE_ORDER[item.body.desiredState] < TASK_STATE_ORDER[desiredState];
+  return movesBackwards ? { ...item, body: { ...item.body, desiredState } } : item;
 }
 
 function desiredStateOf(items: ReadonlyMap<string, AssignmentItem>): DesiredNodeState {
-  const wanted: DesiredNodeState = {
+  const desired: DesiredNodeState = {
     tasks: new Map(),
     networks: new Map(),
     secrets: new Map(),
     configs: new Map(),
   };
   for (const item of items.values()) {
-    if (item.kind === "settings") wanted.settings = item.body;
-    else if (item.kind === "task") wanted.tasks.set(item.body.id, item.body);
-    else if (item.kind === "network") wanted.networks.set(item.body.id, item.body);
-    else if (item.kind === "secret") wanted.secrets.set(item.body.id, item.body);
-    else if (item.kind === "config") wanted.configs.set(item.body.id, item.body);
+    if (item.kind === "settings") desired.settings = item.body;
+    else if (item.kind === "task") desired.tasks.set(item.body.id, item.body);
+    else if (item.kind === "network") desired.networks.set(item.body.id, item.body);
+    else if (item.kind === "secret") desired.secrets.set(item.body.id, item.body);
+    else if (item.kind === "config") desired.configs.set(item.body.id, item.body);
   }
-  return wanted;
+  return desired;
 }
 
 function attachedNetworks(

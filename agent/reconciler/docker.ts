@@ -193,10 +193,10 @@ export function createDocker(
       );
     },
     hasImage: async (reference) => {
-      const found = await unlessStatus([404], () =>
+      const image = await unlessStatus([404], () =>
         call("inspect image", () => engine.getImage(reference).inspect()),
       );
-      return found !== undefined;
+      return image !== undefined;
     },
     pullImage: (reference, registryAuth, onAnswer) =>
       pullImage(engine, { reference, registryAuth, silenceMsMax: pullSilenceMsMax }, onAnswer),
@@ -222,10 +222,10 @@ export function createDocker(
     },
     inspectNetwork: (ref) =>
       unlessStatus([404], async () => {
-        const found: NetworkDetails = await call("inspect network", () =>
+        const network: NetworkDetails = await call("inspect network", () =>
           engine.getNetwork(ref).inspect(),
         );
-        return found;
+        return network;
       }),
     createNetwork: async (body) => {
       await change("create network", body.Name, () =>

@@ -64,14 +64,14 @@ export type EngineLink = {
 export function createEngineLink(options: {
   docker: Docker;
   probes: LivenessProbes;
-  journal: Pick<LocalStore, "engine" | "putEngine">;
+  store: Pick<LocalStore, "engine" | "putEngine">;
   observer: Observer;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
   /** Called when a container, a network or the engine has changed. */
   onEvent(): void;
 }): EngineLink {
-  const { docker, probes, journal, observer, nowMs, output, onEvent } = options;
+  const { docker, probes, store, observer, nowMs, output, onEvent } = options;
   let events: { close(): void } | undefined;
   let hasStreamEnded = false;
   let isClosed = false;
@@ -79,23 +79,23 @@ export function createEngineLink(options: {
   let failures = 0;
   let platform: ExecuteInput["platform"] = { architecture: "", os: "" };
   let dataDir: string | undefined;
-  let described: string | undefined;
+  let lastDescriptionJson: string | undefined;
   let describedAtMs = 0;
   let isDescriptionDue = false;
 
-  const remember = (info: EngineInfo) => {
-    const known = {
+  const storeEngineInfo = (info: EngineInfo) => {
+    const snapshot = {
       description: nodeDescription(info),
       hasLiveRestore: info.hasLiveRestore === true,
     };
-    const isChanged = JSON.stringify(known) !== JSON.stringify(journal.engine());
-    if (isChanged && !isClosed) journal.putEngine(known);
-    return known.description;
+    const isChanged = JSON.stringify(snapshot) !== JSON.stringify(store.engine());
+    if (isChanged && !isClosed) store.putEngine(snapshot);
+    return snapshot.description;
   };
-  const note = (description: NodeDescription) => {
+  const recordDescription = (description: NodeDescription) => {
     const text = JSON.stringify(description);
-    const isChanged = text !== described;
-    described = text;
+    const isChanged = text !== lastDescriptionJson;
+    lastDescriptionJson = text;
     return isChanged;
   };
   /** Refreshes the node's description, and reports it if the engine version, drivers, labels or host have changed. */
@@ -112,8 +112,8 @@ export function createEngineLink(options: {
       isolation: info.isolation ?? {},
     };
     ({ dataDir } = info);
-    const description = remember(info);
-    if (note(description)) output({ type: "description-changed", description });
+    const description = storeEngineInfo(info);
+    if (recordDescription(description)) output({ type: "description-changed", description });
   };
   const open = async () => {
     // Subscribe to events before listing containers, so that no change is missed in between.
@@ -157,19 +157,19 @@ export function createEngineLink(options: {
     },
     onReachable: onEvent,
   });
-  /** Returns a fresh node description from the engine, or the previous one (`known`) if the engine fails or is slow. */
-  const describeOr = async (known: NodeDescription) => {
-    const fresh = docker.info().then(remember, async (error: unknown) => {
+  /** Returns a fresh node description from the engine, or the previous description if the engine fails or is slow. */
+  const describeOr = async (previous: NodeDescription) => {
+    const fresh = docker.info().then(storeEngineInfo, async (error: unknown) => {
       if (!(error instanceof ClusterError)) throw error;
       await health.probe();
       return undefined;
     });
-    const late = Promise.withResolvers<undefined>();
-    const timer = setTimeout(() => late.resolve(undefined), DESCRIBE_WAIT_MS);
-    const description = await Promise.race([fresh, late.promise]);
+    const timeout = Promise.withResolvers<undefined>();
+    const timer = setTimeout(() => timeout.resolve(undefined), DESCRIBE_WAIT_MS);
+    const description = await Promise.race([fresh, timeout.promise]);
     clearTimeout(timer);
     if (!description) isDescriptionDue = true;
-    return description ?? journal.engine()?.description ?? known;
+    return description ?? store.engine()?.description ?? previous;
   };
 
   return {
@@ -185,10 +185,10 @@ export function createEngineLink(options: {
     platform: () => platform,
     dataDir: () => dataDir,
     describe: async () => {
-      let description = journal.engine()?.description;
-      if (!description) description = remember(await docker.info());
+      let description = store.engine()?.description;
+      if (!description) description = storeEngineInfo(await docker.info());
       else if (!health.outage()) description = await describeOr(description);
-      note(description);
+      recordDescription(description);
       const engineOutage = health.outage();
       return engineOutage ? { ...description, engineOutage } : description;
     },
@@ -201,7 +201,7 @@ export function createEngineLink(options: {
     outage: health.outage,
     probe: health.probe,
     hasStopped: () => hasStreamEnded || health.outage()?.reason === "unreachable",
-    hasLiveRestore: () => journal.engine()?.hasLiveRestore ?? true,
+    hasLiveRestore: () => store.engine()?.hasLiveRestore ?? true,
     close: () => {
       isClosed = true;
       health.stop();

@@ -26,18 +26,18 @@ export function createPlugins(socketPath: string): Plugins {
   const call = async (
     method: "GET" | "POST" | "DELETE",
     path: string,
-    more: { body?: unknown; registryAuth?: string | undefined; timeoutMs?: number } = {},
+    request: { body?: unknown; registryAuth?: string | undefined; timeoutMs?: number } = {},
   ): Promise<string> => {
     const response = await engine.request(path, {
       method,
       headers: {
-        ...(more.body === undefined ? {} : { "content-type": "application/json" }),
-        ...(more.registryAuth === undefined
+        ...(request.body === undefined ? {} : { "content-type": "application/json" }),
+        ...(request.registryAuth === undefined
           ? {}
-          : { "x-registry-auth": canonicalRegistryAuth(more.registryAuth) }),
+          : { "x-registry-auth": canonicalRegistryAuth(request.registryAuth) }),
       },
-      ...(more.body === undefined ? {} : { body: JSON.stringify(more.body) }),
-      timeoutMs: more.timeoutMs ?? CALL_TIMEOUT_MS,
+      ...(request.body === undefined ? {} : { body: JSON.stringify(request.body) }),
+      timeoutMs: request.timeoutMs ?? CALL_TIMEOUT_MS,
     });
     const text = await response.text().catch((error: unknown) => {
       throw engineUnreachable(socketPath, error);
@@ -45,7 +45,7 @@ export function createPlugins(socketPath: string): Plugins {
     if (response.ok) return text;
     throw engineRejected(response.status, messageIn(text));
   };
-  const at = (name: string) => `/plugins/${name}`;
+  const pluginPath = (name: string) => `/plugins/${name}`;
   return {
     list: async () => {
       const listed = JSON.parse(await call("GET", "/plugins")) as Listed[];
@@ -67,7 +67,7 @@ export function createPlugins(socketPath: string): Plugins {
     install: async ({ name, remote, isUpgrade, privileges }, registryAuth) => {
       const query = `remote=${encodeURIComponent(remote)}`;
       const path = isUpgrade
-        ? `${at(name)}/upgrade?${query}`
+        ? `${pluginPath(name)}/upgrade?${query}`
         : `/plugins/pull?${query}&name=${encodeURIComponent(name)}`;
       const options = { body: privileges, registryAuth, timeoutMs: PULL_TIMEOUT_MS };
       const progress = await call("POST", path, options);
@@ -75,14 +75,14 @@ export function createPlugins(socketPath: string): Plugins {
       const failure = progress.split("\n").find((line) => /"error(?:Detail)?"/.test(line));
       if (failure !== undefined) throw new ClusterError("docker", messageIn(failure));
     },
-    set: async (name, env) => void (await call("POST", `${at(name)}/set`, { body: env })),
+    set: async (name, env) => void (await call("POST", `${pluginPath(name)}/set`, { body: env })),
     enable: async (name) => {
       const options = { timeoutMs: CALL_TIMEOUT_MS + ENABLE_WAIT_S * 1_000 };
-      await call("POST", `${at(name)}/enable?timeout=${ENABLE_WAIT_S}`, options);
+      await call("POST", `${pluginPath(name)}/enable?timeout=${ENABLE_WAIT_S}`, options);
     },
-    disable: async (name) => void (await call("POST", `${at(name)}/disable?force=1`)),
+    disable: async (name) => void (await call("POST", `${pluginPath(name)}/disable?force=1`)),
     remove: async (name) => {
-      await unlessStatus([404], () => call("DELETE", `${at(name)}?force=1`));
+      await unlessStatus([404], () => call("DELETE", `${pluginPath(name)}?force=1`));
     },
   };
 }

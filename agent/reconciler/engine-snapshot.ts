@@ -47,7 +47,7 @@ export type EngineSnapshot = {
 };
 
 export function createEngineSnapshot(options: {
-  ports: Pick<ExecuteDeps, "plugins"> & {
+  io: Pick<ExecuteDeps, "plugins"> & {
     readOpenPorts(pid: number): string[] | undefined;
     nowMs(): UnixMs;
   };
@@ -58,13 +58,13 @@ export function createEngineSnapshot(options: {
   records: TaskRecords;
   networks: NetworkChanges;
 }): EngineSnapshot {
-  const { ports, set, engine, observer, steps, records, networks } = options;
-  const portWatch = createPortWatch(ports.readOpenPorts);
+  const { io, set, engine, observer, steps, records, networks } = options;
+  const portWatch = createPortWatch(io.readOpenPorts);
   let resyncedAtMs = 0;
   let last: Observed = { containers: new Map(), networks: new Map() };
   let plugins: EnginePlugin[] = [];
 
-  const markEnded = ({ step }: FinishedStep) => {
+  const markAffectedStale = ({ step }: FinishedStep) => {
     if ("containerId" in step) {
       observer.markStale(step.containerId, step.taskId);
       return;
@@ -72,25 +72,25 @@ export function createEngineSnapshot(options: {
     // A `prepare` operation may have created networks and the task's container, so mark them for inspection. If the
     // container's ID is not known yet, use its name.
     const task = set.now().tasks.get(step.taskId);
-    const made = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
-    if (made) observer.markStale(made, step.taskId);
+    const containerRef = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
+    if (containerRef) observer.markStale(containerRef, step.taskId);
     observer.markNetworksStale();
   };
   const observe = async (clusterId: string, ended: FinishedStep[]) => {
-    const nowMs = ports.nowMs();
+    const nowMs = io.nowMs();
     if (await engine.ready()) networks.forceNotify();
     if (nowMs - resyncedAtMs >= RESYNC_PERIOD_MS || nowMs < resyncedAtMs) {
       observer.markAllStale();
       resyncedAtMs = nowMs;
     }
-    for (const one of ended) markEnded(one);
+    for (const finished of ended) markAffectedStale(finished);
     const endedIds = new Set(ended.map(({ taskId }) => taskId));
-    const found = await observer.observe(clusterId, steps.busyTaskIds().difference(endedIds));
-    const hasNone = !ports.plugins || hasNoPlugins(set.now().tasks, records.all);
-    plugins = hasNone ? [] : ((await ports.plugins?.list()) ?? []);
-    return found;
+    const observation = await observer.observe(clusterId, steps.busyTaskIds().difference(endedIds));
+    const hasNone = !io.plugins || hasNoPlugins(set.now().tasks, records.all);
+    plugins = hasNone ? [] : ((await io.plugins?.list()) ?? []);
+    return observation;
   };
-  const noteEnded = (ended: FinishedStep) => {
+  const recordFinishedStep = (ended: FinishedStep) => {
     const { taskId, outcome } = ended;
     const isKnown = set.now().tasks.has(taskId) || last.containers.has(taskId);
     steps.observed(ended, isKnown);
@@ -110,23 +110,23 @@ export function createEngineSnapshot(options: {
   return {
     refresh: async (clusterId) => {
       const ended = steps.takeEnded();
-      let found: Observation;
+      let observation: Observation;
       try {
-        found = await observe(clusterId, ended);
+        observation = await observe(clusterId, ended);
       } catch (error) {
         steps.giveBack(ended);
         throw error;
       }
-      for (const one of ended) noteEnded(one);
-      networks.observed(found, last);
+      for (const finished of ended) recordFinishedStep(finished);
+      networks.observed(observation, last);
       // If a network has disappeared, retry failed task preparations at once. That network may have been blocking the
       // name or subnet of a new one.
-      const isGone = (id: string) => !found.networks.has(id);
+      const isGone = (id: string) => !observation.networks.has(id);
       if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
-      const containers = withPlugins(found.containers);
-      const looked = portWatch.poll(containers, set.now().tasks, records.all, ports.nowMs());
-      last = { networks: found.networks, containers: looked.containers };
-      return { unansweredTaskIds: found.unansweredTaskIds, wakeAtMs: looked.wakeAtMs };
+      const containers = withPlugins(observation.containers);
+      const polled = portWatch.poll(containers, set.now().tasks, records.all, io.nowMs());
+      last = { networks: observation.networks, containers: polled.containers };
+      return { unansweredTaskIds: observation.unansweredTaskIds, wakeAtMs: polled.wakeAtMs };
     },
     seen: () => last,
     pluginOf: (step) => {

@@ -41,7 +41,10 @@ export type StepOutcome =
   /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
   | { type: "engine-away"; message: string }
   | { type: "failed"; message: string; isFatal: boolean }
-  /** Pulls from the image's registry are paused (agent/images/rate-limits.ts). The step is retried for a limited time. */
+  /**
+   * Pulls from the image's registry are paused because of its rate limit (agent/images/rate-limits.ts). The step is
+   * retried for a limited time.
+   */
   | { type: "rate-limited"; message: string }
   /** The container was removed before it could be started. */
   | { type: "container-gone"; message: string };
@@ -61,7 +64,7 @@ export type ExecuteDeps = {
 
 export type ExecuteInput = {
   step: EngineStep;
-  wanted: DesiredNodeState;
+  desired: DesiredNodeState;
   platform: ContainerInput["platform"];
   container: ObservedContainer | undefined;
   /** For a plugin task: the plugin's name, and whether shoal may modify a plugin that is installed under that name. */
@@ -73,9 +76,9 @@ export type ExecuteInput = {
 };
 
 /** Executes a step and returns its outcome. Rejects only on a bug. */
-export async function executeStep(ports: ExecuteDeps, input: ExecuteInput): Promise<StepOutcome> {
+export async function executeStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepOutcome> {
   try {
-    const warning = await runStep(ports, input);
+    const warning = await runStep(deps, input);
     return { type: "done", ...(warning === undefined ? {} : { warning }) };
   } catch (thrown) {
     const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
@@ -125,35 +128,34 @@ function isContainerGone({ details, message }: ClusterError): boolean {
 }
 
 /** Runs the step and returns its warning, if any. */
-async function runStep(ports: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
+async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
   const { step, plugin } = input;
   if (plugin) {
-    await runPluginStep(ports, input, plugin);
+    await runPluginStep(deps, input, plugin);
     return undefined;
   }
   switch (step.type) {
     case "prepare":
-      return prepare(ports, input);
+      return prepare(deps, input);
     case "start": {
-      const { plan } = planOf(ports, input);
-      ports.files.write(step.taskId, plan.files);
-      await ports.docker.startContainer(step.containerId);
+      const { plan } = planOf(deps, input);
+      deps.files.write(step.taskId, plan.files);
+      await deps.docker.startContainer(step.containerId);
       return undefined;
     }
     case "stop": {
       const { container } = input;
-      const drainMs = input.wanted.tasks.get(step.taskId)?.connectionDrainMs;
-      if (container && drainMs !== undefined)
-        await ports.drainConnections?.(container.pid, drainMs);
-      await ports.docker.stopContainer(
+      const drainMs = input.desired.tasks.get(step.taskId)?.connectionDrainMs;
+      if (container && drainMs !== undefined) await deps.drainConnections?.(container.pid, drainMs);
+      await deps.docker.stopContainer(
         step.containerId,
         container?.stopGraceSeconds ?? STOP_GRACE_SECONDS_DEFAULT,
       );
       return undefined;
     }
     case "remove":
-      ports.files.remove(step.taskId);
-      await ports.docker.removeContainer(step.containerId);
+      deps.files.remove(step.taskId);
+      await deps.docker.removeContainer(step.containerId);
       return undefined;
     default:
       return unreachable(step);
@@ -162,7 +164,7 @@ async function runStep(ports: ExecuteDeps, input: ExecuteInput): Promise<string 
 
 async function runPluginStep(
   { plugins, files }: ExecuteDeps,
-  { step, wanted }: ExecuteInput,
+  { step, desired }: ExecuteInput,
   { name, isOwn }: NonNullable<ExecuteInput["plugin"]>,
 ): Promise<void> {
   if (!plugins)
@@ -170,7 +172,7 @@ async function runPluginStep(
       "invalid-argument",
       `Cannot install plugin ${name}: this node does not support plugins`,
     );
-  const { PluginSpec, ContainerSpec } = wanted.tasks.get(step.taskId)?.spec ?? {};
+  const { PluginSpec, ContainerSpec } = desired.tasks.get(step.taskId)?.spec ?? {};
   switch (step.type) {
     case "prepare": {
       const registryAuth = ContainerSpec?.PullOptions?.RegistryAuth;
@@ -192,12 +194,12 @@ async function runPluginStep(
   }
 }
 
-async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
-  const { docker, images, networks, files } = ports;
-  const { step, wanted, signal } = input;
-  const { plan, task, clusterId } = planOf(ports, input);
+async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
+  const { docker, images, networks, files } = deps;
+  const { step, desired, signal } = input;
+  const { plan, task, clusterId } = planOf(deps, input);
   for (const leg of plan.legs) {
-    const network = wanted.networks.get(leg.networkId);
+    const network = desired.networks.get(leg.networkId);
     if (network) await networks.ensure(network, clusterId);
   }
   await untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
@@ -206,7 +208,7 @@ async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string 
   let containerId = input.container?.id;
   if (containerId === undefined) {
     files.write(step.taskId, plan.files);
-    for (const volume of plan.volumes) warning = (await makeVolume(docker, volume)) ?? warning;
+    for (const volume of plan.volumes) warning = (await createVolume(docker, volume)) ?? warning;
     containerId = await docker.createContainer(plan.name, plan.body);
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
@@ -219,22 +221,22 @@ async function prepare(ports: ExecuteDeps, input: ExecuteInput): Promise<string 
  * volume, and shoal never deletes data to fix the difference. The warning omits the options' values, which may contain
  * passwords.
  */
-async function makeVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
-  const { Name, DriverOpts: asked = {} } = volume;
+async function createVolume(docker: Docker, volume: VolumeBody): Promise<string | undefined> {
+  const { Name, DriverOpts: requested = {} } = volume;
   const hint = `to get a new volume, use another name or run "docker volume rm ${Name}" on this node`;
-  let there: Record<string, string>;
+  let actual: Record<string, string>;
   try {
-    there = await docker.createVolume(volume);
+    actual = await docker.createVolume(volume);
   } catch (error) {
     // The volume exists with another driver. Unlike a container name conflict, a retry cannot resolve this.
     if (!(error instanceof ClusterError) || error.details["status"] !== 409) throw error;
     throw new ClusterError("docker", `${error.message}: ${hint}`);
   }
-  if (Object.keys(asked).length === 0) return undefined;
-  const keys = new Set([...Object.keys(asked), ...Object.keys(there)]);
-  const others = [...keys].filter((key) => asked[key] !== there[key]).sort();
-  if (others.length === 0) return undefined;
-  return `existing volume ${Name} is used unchanged, although its driver options (${others.join(", ")}) differ from the service's; ${hint}`;
+  if (Object.keys(requested).length === 0) return undefined;
+  const keys = new Set([...Object.keys(requested), ...Object.keys(actual)]);
+  const differing = [...keys].filter((key) => requested[key] !== actual[key]).sort();
+  if (differing.length === 0) return undefined;
+  return `existing volume ${Name} is used unchanged, although its driver options (${differing.join(", ")}) differ from the service's; ${hint}`;
 }
 
 /** Connects the container to its remaining networks. `connected` lists the networks that it is already on. */
@@ -254,10 +256,10 @@ function dockerNetworkOf(leg: ContainerPlan["legs"][number]): string {
   return leg.dockerNetwork;
 }
 
-function planOf(ports: ExecuteDeps, input: ExecuteInput) {
-  const { wanted, step } = input;
-  const task = wanted.tasks.get(step.taskId);
-  const { settings } = wanted;
+function planOf(deps: ExecuteDeps, input: ExecuteInput) {
+  const { desired, step } = input;
+  const task = desired.tasks.get(step.taskId);
+  const { settings } = desired;
   if (!task || !settings) {
     // The task was unassigned from this node after this step was planned. The next iteration of the reconciler loop
     // cleans it up.
@@ -270,13 +272,13 @@ function planOf(ports: ExecuteDeps, input: ExecuteInput) {
     task,
     settings,
     platform: input.platform,
-    networks: wanted.networks,
-    secrets: wanted.secrets,
-    configs: wanted.configs,
+    networks: desired.networks,
+    secrets: desired.secrets,
+    configs: desired.configs,
     dockerNetworkName,
-    filesDir: ports.files.dirOf(task.id),
-    ...(ports.sockets
-      ? { sockets: ports.sockets, engineDns: readEngineDns(ports.sockets.engine) }
+    filesDir: deps.files.dirOf(task.id),
+    ...(deps.sockets
+      ? { sockets: deps.sockets, engineDns: readEngineDns(deps.sockets.engine) }
       : {}),
   });
   return { plan, task, clusterId: settings.clusterId };

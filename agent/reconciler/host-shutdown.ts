@@ -1,23 +1,28 @@
 /**
  * Stops this node's task containers because the host is shutting down. Their exits are reported only after the next
- * boot: the managers would replace the tasks at once, and a node that boots without a manager would then have no tasks
- * to restart.
+ * boot. If they were reported now, the managers would replace the tasks at once. A node that then boots without a
+ * manager would have no tasks to restart.
  */
 import { CONNECTION_DRAIN_MS, drainMsOf } from "../../core/dispatcher/withdrawal.ts";
 import type { DesiredSet } from "./desired-set.ts";
 import type { ExecuteDeps } from "./execute.ts";
 import type { ObservedContainer } from "./observed.ts";
 
-/** How long the nodes of a site without managers get to remove this node's tasks from their load balancers. */
+/** If no manager is reachable, other nodes get this long to remove this node's tasks from their load balancers. */
 const OFFLINE_DRAIN_MS = 1_000;
-/** Added to the longest grace period. After SIGKILL, the engine still needs time to clean up. */
+/** Extra time to wait after the longest stop grace period, because the engine still needs to clean up after SIGKILL. */
 const STOP_MARGIN_MS = 15_000;
 const POLL_MS = 50;
 
-/** `draining`: no container is started any more. `stopping`: all containers are stopped. */
+/**
+ * The stage of a host shutdown. In `draining`, the node starts no more containers. In `stopping`, it stops all of them.
+ */
 export type HostShutdown = "draining" | "stopping";
 
-/** Resolves once the containers have stopped or their time is up. Returns the names of those that still run. */
+/**
+ * Stops the task containers. Resolves when they have stopped or the timeout has passed, with the names of those that
+ * are still running.
+ */
 export async function stopForShutdown(deps: {
   set: Pick<DesiredSet, "now">;
   running(): ObservedContainer[];

@@ -26,8 +26,9 @@ export type Images = {
   /**
    * Resolves when the image is present.
    * @param onFetch called when the task has to wait for a pull.
-   * @throws {ClusterError} with code `docker` if the image cannot be pulled (for example `No such image: x:latest`),
-   * `unavailable` if the engine is down, or with the reason `rate-limited` if the site has paused its pulls.
+   * @throws {ClusterError} with code `docker` if the image cannot be pulled (for example `No such image: x:latest`), or
+   * `unavailable` if the engine is down. The error has the reason `rate-limited` if pulls are paused because of the
+   * registry's rate limit.
    */
   ensure(
     spec: Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">,
@@ -76,8 +77,8 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
     registryAuth: string | undefined,
     onAnswer: () => void,
   ) => {
-    const wish = { reference, ...(registryAuth ? { auth: registryAuth } : {}) };
-    const seeded = await seed?.(wish, onAnswer);
+    const request = { reference, ...(registryAuth ? { auth: registryAuth } : {}) };
+    const seeded = await seed?.(request, onAnswer);
     try {
       await docker.pullImage(reference, registryAuth, onAnswer);
     } finally {
@@ -179,12 +180,12 @@ async function awaitPullOrTimeout(
   const { progress } = pull;
   if (progress.hasAnswered) return pull.outcome;
   let timer: Timer | undefined;
-  const silence = new Promise<undefined>((resolve) => {
-    const restMs = Math.max(0, progress.startedAtMs + silenceMaxMs - nowMs());
-    timer = setTimeout(() => resolve(undefined), restMs);
+  const timeout = new Promise<undefined>((resolve) => {
+    const remainingMs = Math.max(0, progress.startedAtMs + silenceMaxMs - nowMs());
+    timer = setTimeout(() => resolve(undefined), remainingMs);
   });
   try {
-    const outcome = await Promise.race([pull.outcome, silence]);
+    const outcome = await Promise.race([pull.outcome, timeout]);
     return outcome === undefined && progress.hasAnswered ? await pull.outcome : outcome;
   } finally {
     clearTimeout(timer);

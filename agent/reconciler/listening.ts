@@ -17,9 +17,9 @@ import { listenMsOf } from "../../core/objects/listen.ts";
 import type { PortSeen, Task } from "../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
 
-const EXPECTED_MS = 60_000;
-const UNKNOWN_MS = 5_000;
-const UNKNOWN_ANY_MS = 1_000;
+const EXPECTED_PORT_WAIT_MS = 60_000;
+const UNKNOWN_PORT_WAIT_MS = 5_000;
+const ANY_PORT_WAIT_MS = 1_000;
 /**
  * If a port is still closed this long after the container started, shoal concludes that the task does not listen on it.
  */
@@ -39,8 +39,8 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
   if (container.dockerNetworks.includes("host")) return [];
   const published = task.ports ?? [];
   if (published.length === 0) {
-    const isCalled = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
-    return isCalled ? [ANY_PORT] : [];
+    const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
+    return isDiscoverable ? [ANY_PORT] : [];
   }
   const namesOf = (protocol: string) =>
     published
@@ -62,10 +62,10 @@ export function listenWait(
 ): { ports: string[]; untilMs: UnixMs } | undefined {
   const { startedAtMs, openPorts } = container;
   if (startedAtMs === undefined || !openPorts) return undefined;
-  const passedMs = sinceStartMs(container, nowMs);
+  const elapsedMs = sinceStartMs(container, nowMs);
   const ports = awaitedPorts(task, container).filter((port) => !isOpen(port, openPorts));
-  const restMs = Math.max(0, ...ports.map((port) => waitMs(task, port) - passedMs));
-  return restMs > 0 ? { ports, untilMs: nowMs + restMs } : undefined;
+  const remainingMs = Math.max(0, ...ports.map((port) => waitMs(task, port) - elapsedMs));
+  return remainingMs > 0 ? { ports, untilMs: nowMs + remainingMs } : undefined;
 }
 
 /** Returns the time since the container started. The absolute value avoids a long wait if the clock was set back. */
@@ -74,12 +74,12 @@ export function sinceStartMs({ startedAtMs = 0 }: ObservedContainer, nowMs: Unix
 }
 
 function waitMs(task: Task, port: string): number {
-  const given = listenMsOf(task.serviceLabels);
-  if (given !== undefined) return given;
+  const configuredMs = listenMsOf(task.serviceLabels);
+  if (configuredMs !== undefined) return configuredMs;
   const before = task.portsSeenBefore?.find((seen) => seen.port === port);
   if (before?.isOpen === false) return 0;
-  if (before?.isOpen && !port.endsWith("/udp")) return EXPECTED_MS;
-  return port === ANY_PORT ? UNKNOWN_ANY_MS : UNKNOWN_MS;
+  if (before?.isOpen && !port.endsWith("/udp")) return EXPECTED_PORT_WAIT_MS;
+  return port === ANY_PORT ? ANY_PORT_WAIT_MS : UNKNOWN_PORT_WAIT_MS;
 }
 
 function isOpen(port: string, openPorts: readonly string[]): boolean {

@@ -33,17 +33,26 @@ export type LocalRestarts = {
   runAtMs?: UnixMs;
   /** Set if the task had reached the state `running` before a restart. */
   wasRunning?: true;
-  /** Set for a cron job's standby task. */
+  /**
+   * Set for a cron job's standby task, which is created in advance so that this node can run the job without the
+   * managers.
+   */
   isStandby?: true;
 };
 
 /** The maximum number of restart times kept per task. */
 const STARTS_MAX = 100;
 
-/** How long after the start of offline mode a standby task waits, so that its peers receive its first report. */
+/**
+ * After the node goes offline, it waits this long before it runs a cron job on its own. The delay lets the other nodes
+ * receive its first report, so that only one node runs the job.
+ */
 const STANDBY_WAIT_MS = 3_000;
 
-/** How far the clocks of disconnected nodes may drift apart before they ignore each other's runs. */
+/**
+ * A cron job run that is reported more than this far in the future is ignored, because the reporting node's clock must
+ * be wrong.
+ */
 const RUN_AHEAD_MS_MAX = 3_600_000;
 
 export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefined;
@@ -58,7 +67,7 @@ export type RestartDecision = { record: TaskRecord } | { atMs: UnixMs } | undefi
 export function planLocalRestart(
   task: AssignedTask,
   record: TaskRecord,
-  at: {
+  situation: {
     fromMs: UnixMs;
     nowMs: UnixMs;
     aheadMs: number;
@@ -67,7 +76,7 @@ export function planLocalRestart(
   },
 ): RestartDecision {
   const { status } = record;
-  const { nowMs, aheadMs, container } = at;
+  const { nowMs, aheadMs, container } = situation;
   if (!mayStartLocally(task, record)) return undefined;
   // Never restart a task with the label `shoal.when-silent=stop`. The managers assume that a disconnected node stops
   // such a task, and start a replacement elsewhere.
@@ -79,15 +88,15 @@ export function planLocalRestart(
   if (!task.standby && lastRunMs !== undefined && lastRunMs > clusterMs + CLOCK_SKEW_MS_MAX) {
     return { record: { ...record, overAtMs: clusterMs } };
   }
-  const isRun = lastRunMs !== undefined;
-  if (isRun && task.standby && !at.isStandbyTurn) return undefined;
-  const dueMs = isRun ? nextTimeOf(task.serviceLabels, lastRunMs) : retryAtMs;
+  const isScheduledRun = lastRunMs !== undefined;
+  if (isScheduledRun && task.standby && !situation.isStandbyTurn) return undefined;
+  const dueMs = isScheduledRun ? nextTimeOf(task.serviceLabels, lastRunMs) : retryAtMs;
   if (dueMs === undefined) return undefined;
-  const fromMs = at.fromMs + (task.standby ? STANDBY_WAIT_MS : 0);
-  const atMs = Math.max(isRun ? dueMs + aheadMs : dueMs, fromMs);
+  const fromMs = situation.fromMs + (task.standby ? STANDBY_WAIT_MS : 0);
+  const atMs = Math.max(isScheduledRun ? dueMs + aheadMs : dueMs, fromMs);
   if (nowMs < atMs) return { atMs };
-  const startsMs = isRun ? [] : (record.again?.startsMs ?? []);
-  const begunAtMs = isRun ? clusterMs : record.again?.runAtMs;
+  const startsMs = isScheduledRun ? [] : (record.again?.startsMs ?? []);
+  const runStartedAtMs = isScheduledRun ? clusterMs : record.again?.runAtMs;
   const {
     process: _process,
     engineStoppedAtMs: _stoppedAtMs,
@@ -107,9 +116,9 @@ export function planLocalRestart(
         endedAtMs: hasRun ? (container.finishedAtMs ?? 0) : 0,
         startsMs: [
           ...startsMs,
-          ...(isRun || hasEndedWithHost || isInterrupted ? [] : [nowMs]),
+          ...(isScheduledRun || hasEndedWithHost || isInterrupted ? [] : [nowMs]),
         ].slice(-STARTS_MAX),
-        ...(begunAtMs === undefined ? {} : { runAtMs: begunAtMs }),
+        ...(runStartedAtMs === undefined ? {} : { runAtMs: runStartedAtMs }),
         ...(wasRunning ? { wasRunning } : {}),
         ...(task.standby ? { isStandby: true } : {}),
       },
@@ -122,7 +131,7 @@ export function planLocalRestart(
         startedAgain: {
           count: (status.startedAgain?.count ?? 0) + 1,
           atMs: clusterMs,
-          why: isRun
+          why: isScheduledRun
             ? "the scheduled run was due"
             : hasEndedWithHost
               ? "the host rebooted"
@@ -148,15 +157,15 @@ export function nextAttemptAtMs(
 ): UnixMs | undefined {
   const { status, again } = record;
   const policy = task.spec.RestartPolicy;
-  // A standby task retries only its own run, and only until a later run has started elsewhere.
+  // Do not retry a cron job run that this node started offline if a later run has since started on another node.
   if (task.standby && (again?.runAtMs ?? 0) < task.standby.lastRunAtMs) return undefined;
   // Do not restart a task if the managers have already handled its exit. The exception is a cron job run that this node
   // started while offline (`again.runAtMs`), because the managers do not know about that run.
   if (isTaskDead(task.status.state) && again?.runAtMs === undefined) return undefined;
   // If a host reboot stopped the task, ignore its exit code when applying the restart policy, as the managers would.
   // For a job the exit code still counts, because the job may have finished.
-  const isLost = record.hasEndedWithHost && task.jobIteration === undefined;
-  if (!mayRestart(policy, isLost ? task : { ...task, status }, [])) return undefined;
+  const wasStoppedByReboot = record.hasEndedWithHost && task.jobIteration === undefined;
+  if (!mayRestart(policy, wasStoppedByReboot ? task : { ...task, status }, [])) return undefined;
   if (record.hasEndedWithHost || status.isInterrupted) return nowMs;
   if (!hasAttemptLeft(policy, status.atMs, again?.startsMs ?? [])) return undefined;
   // An exit time in the future means that the clock was set back, so do not wait for it.
@@ -199,7 +208,10 @@ export function lastRunAtMs(
   return overAtMs ?? Math.max(again?.runAtMs ?? task.createdAtMs, status.atMs);
 }
 
-/** Returns the latest of these times of runs, ignoring those that a wrong clock has put far in the future. */
+/**
+ * Returns the latest of these cron job run times. Times far in the future are ignored, because they come from a wrong
+ * clock.
+ */
 export function latestRunAtMs(timesMs: readonly UnixMs[], clusterMs: UnixMs): UnixMs {
   return Math.max(0, ...timesMs.filter((atMs) => atMs <= clusterMs + RUN_AHEAD_MS_MAX));
 }

@@ -50,7 +50,7 @@ const BROKEN_SUFFIX = ".broken";
 /** How long a write waits for another process's lock. A timeout is handled like a full disk. */
 const BUSY_TIMEOUT_MS = 1_000;
 /** How often to try to recreate node.db after it was deleted because of a full disk or a lock timeout. */
-const RENEW_MS = 1_000;
+const RECREATE_INTERVAL_MS = 1_000;
 
 /** The schema version. Files from before versioning have version 0 and the same tables. */
 const FORMAT_VERSION = 1;
@@ -79,39 +79,39 @@ export function openLocalStore(dir: string, keyPath = join(dir, "node.key")): Lo
   const path = join(dir, FILE_NAME);
   let file = openFile(path, keyPath);
   const memory: Contents = file?.read() ?? emptyContents();
-  let renewTimer: Timer | undefined;
+  let recreateTimer: Timer | undefined;
 
-  const giveUp = () => {
+  const discardFile = () => {
     file?.close();
     file = undefined;
     for (const suffix of FILE_SUFFIXES) rmSync(`${path}${suffix}`, { force: true });
-    renewTimer ??= setTimeout(() => {
-      renewTimer = undefined;
-      renew();
-    }, RENEW_MS);
-    renewTimer.unref();
+    recreateTimer ??= setTimeout(() => {
+      recreateTimer = undefined;
+      recreateFile();
+    }, RECREATE_INTERVAL_MS);
+    recreateTimer.unref();
   };
-  const renew = () => {
+  const recreateFile = () => {
     try {
       file = openFile(path, keyPath);
     } catch (error) {
       // If the new file is locked too, write() schedules another attempt.
       if (codeOf(error) !== "SQLITE_BUSY") throw error;
     }
-    write((into) => into.replace(memory));
+    write((target) => target.replace(memory));
   };
   /** Persists a change that has already been applied in memory. */
-  const write = (store: (into: LocalStoreFile) => void) => {
+  const write = (store: (target: LocalStoreFile) => void) => {
     try {
       if (file) store(file);
     } catch (error) {
       if (!isDiskFull(error) && codeOf(error) !== "SQLITE_BUSY") throw error;
-      giveUp();
+      discardFile();
       return;
     }
-    if (!file) giveUp();
+    if (!file) discardFile();
   };
-  if (!file) giveUp();
+  if (!file) discardFile();
 
   return {
     hasCompleteSet: () => memory.hasCompleteSet,
@@ -121,28 +121,28 @@ export function openLocalStore(dir: string, keyPath = join(dir, "node.key")): Lo
       memory.hasCompleteSet ||= change.isComplete;
       for (const key of change.removed) memory.items.delete(key);
       for (const item of change.put) memory.items.set(item.key, item);
-      write((into) => into.putAssignments(change));
+      write((target) => target.putAssignments(change));
     },
     records: () => new Map(memory.records),
     putRecord: (taskId, record) => {
       memory.records.set(taskId, record);
-      write((into) => into.putRecord(taskId, record));
+      write((target) => target.putRecord(taskId, record));
     },
     deleteRecord: (taskId) => {
       memory.records.delete(taskId);
-      write((into) => into.deleteRecord(taskId));
+      write((target) => target.deleteRecord(taskId));
     },
     engine: () => memory.engine,
     putEngine: (engine) => {
       memory.engine = engine;
-      write((into) => into.putEngine(engine));
+      write((target) => target.putEngine(engine));
     },
     clear: () => {
       Object.assign(memory, emptyContents());
-      write((into) => into.replace(memory));
+      write((target) => target.replace(memory));
     },
     close: () => {
-      clearTimeout(renewTimer);
+      clearTimeout(recreateTimer);
       file?.close();
     },
   };

@@ -25,15 +25,12 @@ export type NetworkChanges = {
   begin(id: NetworkId, change: () => Promise<void>): UnixMs | undefined;
   /** Returns true if a change to this network is in progress. */
   isBusy(id: NetworkId): boolean;
-  /**
-   * Resets the retry backoff of each network that has appeared or disappeared between the engine snapshots `before` and
-   * `seen`.
-   */
-  observed(seen: Observed, before: Observed): void;
+  /** Resets the retry backoff of each network that has appeared or disappeared between two engine snapshots. */
+  observed(current: Observed, before: Observed): void;
   /**
    * Sends the list of existing networks to the overlay networking code, if the list has changed since it was last sent.
    */
-  notifyMesh(seen: Observed): void;
+  notifyMesh(current: Observed): void;
   /**
    * Makes the next `notifyMesh` call send the list of networks even if it is unchanged. This is needed after an engine
    * restart, which may recreate the bridges.
@@ -54,12 +51,12 @@ export function createNetworkChanges(options: {
    * The retry backoff state of each network: how many create or remove attempts have had no effect yet, and when the
    * last one ended.
    */
-  const tries = new Map<NetworkId, { count: number; atMs: UnixMs }>();
-  let told: string | undefined;
+  const attempts = new Map<NetworkId, { count: number; atMs: UnixMs }>();
+  let lastSent: string | undefined;
   return {
     begin: (id, change) => {
       if (busy.has(id)) return undefined;
-      const { count, atMs } = tries.get(id) ?? { count: 0, atMs: 0 };
+      const { count, atMs } = attempts.get(id) ?? { count: 0, atMs: 0 };
       const waitMs = count === 0 ? 0 : backOffMs(count - 1, RETRY_MS, RETRY_MS_MAX);
       const retryAtMs = atMs + waitMs;
       if (retryAtMs > nowMs() && atMs <= nowMs()) return retryAtMs;
@@ -74,28 +71,28 @@ export function createNetworkChanges(options: {
         })
         .then(() => {
           busy.delete(id);
-          tries.set(id, { count: count + 1, atMs: nowMs() });
+          attempts.set(id, { count: count + 1, atMs: nowMs() });
           onEnd();
         })
         .catch(crash);
       return undefined;
     },
     isBusy: (id) => busy.has(id),
-    observed: (seen, before) => {
-      for (const id of tries.keys()) {
-        if (seen.networks.has(id) !== before.networks.has(id)) tries.delete(id);
+    observed: (current, before) => {
+      for (const id of attempts.keys()) {
+        if (current.networks.has(id) !== before.networks.has(id)) attempts.delete(id);
       }
     },
     notifyMesh: ({ networks }) => {
       const networkIds = [...networks.keys()].sort();
       const text = networkIds.join();
-      if (text === told) return;
-      told = text;
+      if (text === lastSent) return;
+      lastSent = text;
       output({ type: "networks-present", networkIds });
     },
     forceNotify: () => {
-      told = undefined;
+      lastSent = undefined;
     },
-    resetBackoff: () => tries.clear(),
+    resetBackoff: () => attempts.clear(),
   };
 }

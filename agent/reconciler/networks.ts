@@ -102,13 +102,13 @@ async function isPresent(docker: Docker, network: Network, clusterId: string): P
 
 /** Returns true if an existing engine network has the same name as `network` or an overlapping subnet. */
 export function conflictsWithNetwork(
-  there: { name: string; subnets?: string[] },
+  existing: { name: string; subnets?: string[] },
   network: Network,
 ): boolean {
   const { subnet } = network;
   return (
-    there.name === dockerNetworkName(network) ||
-    (subnet !== undefined && (there.subnets ?? []).some((other) => cidrsOverlap(other, subnet)))
+    existing.name === dockerNetworkName(network) ||
+    (subnet !== undefined && (existing.subnets ?? []).some((other) => cidrsOverlap(other, subnet)))
   );
 }
 
@@ -161,8 +161,8 @@ async function addressesOf(
   { spec }: Network,
   { IPAM }: NetworkDetails,
 ): Promise<unknown> {
-  const isTold = (given: unknown) => (given as { Config?: unknown[] | null }).Config?.length;
-  if (IPAM === undefined || isTold(IPAM)) return IPAM;
+  const hasSubnets = (ipam: unknown) => (ipam as { Config?: unknown[] | null }).Config?.length;
+  if (IPAM === undefined || hasSubnets(IPAM)) return IPAM;
   const Name = `${spec.Name}-shoal-config`;
   const { ConfigFrom = "", Driver, Internal } = spec;
   // Remove any temporary network left by an interrupted attempt.

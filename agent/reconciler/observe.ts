@@ -69,8 +69,8 @@ type References = Map<string, string | undefined>;
 
 export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps): Observer {
   /** The last known state of each container, by container ID. */
-  const seen = new Map<string, ObservedContainer>();
-  const ends = new Map<string, ContainerExit>();
+  const cache = new Map<string, ObservedContainer>();
+  const exits = new Map<string, ContainerExit>();
   /** The start time of each container when the engine last sent it a signal. */
   const signalled = new Map<string, number | undefined>();
   let networks = new Map<string, ObservedNetwork>();
@@ -80,44 +80,44 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
    * The containers that have no inspect result yet, because the request is queued, in flight or failed. A failed
    * request is retried the next time all containers are listed.
    */
-  const open: References = new Map();
-  const asked = new Set<string>();
+  const unanswered: References = new Map();
+  const inFlight = new Set<string>();
   let isListDue = true;
   let areNetworksStale = true;
 
   const drop = (id: string) => {
     signalled.delete(id);
-    seen.delete(id);
-    ends.delete(id);
+    cache.delete(id);
+    exits.delete(id);
   };
   /**
    * Updates the cache for a container that no longer exists. It matches only by container ID, because a name can be
    * reused.
    */
-  const noteGone = (id: string) => {
-    const container = seen.get(id);
-    const end = ends.get(id);
+  const handleRemoved = (id: string) => {
+    const container = cache.get(id);
+    const end = exits.get(id);
     if (!container || !end || container.state === "exited") drop(id);
-    else seen.set(id, { ...container, ...end, state: "exited", pid: 0, dockerNetworks: [] });
+    else cache.set(id, { ...container, ...end, state: "exited", pid: 0, dockerNetworks: [] });
   };
-  const noteDetails = (details: ContainerDetails, clusterId: string) => {
+  const handleDetails = (details: ContainerDetails, clusterId: string) => {
     const { Id: id, Config, Name } = details;
     const labels = Config.Labels ?? {};
     const taskId = labels[TASK_ID_LABEL];
-    const isNamedSo = labels[TASK_NAME_LABEL] === Name.replace(/^\//, "");
+    const hasTaskName = labels[TASK_NAME_LABEL] === Name.replace(/^\//, "");
     const isOurs =
       taskId &&
       labels[CLUSTER_ID_LABEL] === clusterId &&
-      (isNamedSo || seen.has(id) || isKnown(taskId, id));
+      (hasTaskName || cache.has(id) || isKnown(taskId, id));
     if (!isOurs) {
       drop(id);
       return;
     }
     const container = observedContainer(details, taskId);
-    seen.set(id, container);
-    const end = ends.get(id);
+    cache.set(id, container);
+    const end = exits.get(id);
     // Discard the exit event if the container has been started again since.
-    if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) ends.delete(id);
+    if (end && (container.startedAtMs ?? 0) > end.finishedAtMs) exits.delete(id);
   };
   /**
    * Removes the containers that are ready for inspection from the `stale` map, and returns them. A container is not
@@ -125,11 +125,11 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
    */
   const takeStale = (busyTaskIds: ReadonlySet<string>) => {
     const refs: string[] = [];
-    for (const [ref, known] of stale) {
-      const taskId = known ?? seen.get(ref)?.taskId;
-      if (asked.has(ref) || (taskId !== undefined && busyTaskIds.has(taskId))) continue;
+    for (const [ref, knownTaskId] of stale) {
+      const taskId = knownTaskId ?? cache.get(ref)?.taskId;
+      if (inFlight.has(ref) || (taskId !== undefined && busyTaskIds.has(taskId))) continue;
       stale.delete(ref);
-      open.set(ref, taskId);
+      unanswered.set(ref, taskId);
       refs.push(ref);
     }
     return refs;
@@ -140,48 +140,48 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
    */
   const inspectAll = async (refs: readonly string[], clusterId: string) => {
     let failure: unknown;
-    let isLeft = false;
-    const silence = createIdleTimer(INSPECT_IDLE_TIMEOUT_MS);
+    let hasReturned = false;
+    const idleTimer = createIdleTimer(INSPECT_IDLE_TIMEOUT_MS);
     const inspect = async (ref: string) => {
       try {
         const details = await docker.inspectContainer(ref);
-        if (details) noteDetails(details, clusterId);
-        else noteGone(ref);
-        open.delete(ref);
+        if (details) handleDetails(details, clusterId);
+        else handleRemoved(ref);
+        unanswered.delete(ref);
       } catch (error) {
         // If the error affects only this container, skip it and continue with the others.
         if (error instanceof ClusterError && (!isEngineUnavailable(error) || isEngineSlow(error)))
           return;
-        stale.set(ref, open.get(ref));
+        stale.set(ref, unanswered.get(ref));
         failure ??= error;
       }
     };
     const queue = refs.values();
     const work = async () => {
       for (const ref of queue) {
-        asked.add(ref);
+        inFlight.add(ref);
         await inspect(ref);
-        asked.delete(ref);
-        if (isLeft) onLateAnswer();
-        if (isLeft || failure !== undefined) return;
-        silence.interrupt();
+        inFlight.delete(ref);
+        if (hasReturned) onLateAnswer();
+        if (hasReturned || failure !== undefined) return;
+        idleTimer.interrupt();
       }
     };
     const workers = Array.from({ length: INSPECT_CONCURRENCY }, work);
-    await Promise.race([Promise.all(workers), silence.reached]);
-    isLeft = true;
-    silence.cancel();
-    for (const ref of queue) stale.set(ref, open.get(ref));
+    await Promise.race([Promise.all(workers), idleTimer.reached]);
+    hasReturned = true;
+    idleTimer.cancel();
+    for (const ref of queue) stale.set(ref, unanswered.get(ref));
     if (failure !== undefined) throw failure;
   };
 
   return {
     markStale: (container, taskId) => void stale.set(container, taskId ?? stale.get(container)),
     noteEnd: (containerId, end) => {
-      if (seen.has(containerId)) ends.set(containerId, end);
+      if (cache.has(containerId)) exits.set(containerId, end);
     },
-    noteSignal: (id) => void (seen.has(id) && signalled.set(id, seen.get(id)?.startedAtMs)),
-    wasSignalled: (id) => signalled.has(id) && signalled.get(id) === seen.get(id)?.startedAtMs,
+    noteSignal: (id) => void (cache.has(id) && signalled.set(id, cache.get(id)?.startedAtMs)),
+    wasSignalled: (id) => signalled.has(id) && signalled.get(id) === cache.get(id)?.startedAtMs,
     markNetworksStale: () => {
       areNetworksStale = true;
     },
@@ -204,8 +204,8 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
         if (listedNetworks) networks = observedNetworks(listedNetworks);
         if (listed) {
           // Also inspect the containers that are no longer listed, because only an inspection confirms a removal.
-          for (const { id, taskId } of seen.values()) stale.set(id, taskId);
-          for (const [ref, taskId] of open) stale.set(ref, taskId);
+          for (const { id, taskId } of cache.values()) stale.set(id, taskId);
+          for (const [ref, taskId] of unanswered) stale.set(ref, taskId);
           for (const { id, labels } of listed) stale.set(id, labels[TASK_ID_LABEL]);
         }
         await inspectAll(takeStale(busyTaskIds), clusterId);
@@ -215,11 +215,11 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
         throw error;
       }
       return {
-        containers: containersByTask(seen, isKnown),
+        containers: containersByTask(cache, isKnown),
         networks,
         // If the task was unknown when the inspection started, take its ID from the cached container.
         unansweredTaskIds: new Set(
-          [...open].flatMap(([ref, taskId]) => taskId ?? seen.get(ref)?.taskId ?? []),
+          [...unanswered].flatMap(([ref, taskId]) => taskId ?? cache.get(ref)?.taskId ?? []),
         ),
       };
     },
@@ -230,11 +230,11 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
  * Indexes the containers by task ID. If a task has several containers, prefers the one named in the task's last status.
  */
 function containersByTask(
-  seen: ReadonlyMap<string, ObservedContainer>,
+  cache: ReadonlyMap<string, ObservedContainer>,
   isKnown: ObserverDeps["isKnown"],
 ): Map<string, ObservedContainer> {
   const containers = new Map<string, ObservedContainer>();
-  for (const container of seen.values()) {
+  for (const container of cache.values()) {
     const { taskId, id } = container;
     if (!containers.has(taskId) || isKnown(taskId, id)) containers.set(taskId, container);
   }
@@ -316,8 +316,8 @@ function healthOf({ State, Config }: ContainerDetails): ObservedContainer["healt
   const { Test: test, Retries } = Config.Healthcheck ?? {};
   if (status === "healthy" || status === "starting") return status;
   if (status === "unhealthy") {
-    const isVerdict = !State.Paused && failures >= (Retries || HEALTH_RETRIES_DEFAULT);
-    return isVerdict ? "unhealthy" : "starting";
+    const hasFailedEnough = !State.Paused && failures >= (Retries || HEALTH_RETRIES_DEFAULT);
+    return hasFailedEnough ? "unhealthy" : "starting";
   }
   // The engine reports no health before the container starts. If a health check is configured, report "starting".
   return test && test.length > 0 && test[0] !== "NONE" ? "starting" : undefined;

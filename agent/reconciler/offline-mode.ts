@@ -15,7 +15,10 @@ export type OfflineMode = {
   fromMs(): UnixMs | undefined;
   /** Returns the time at which contact with the managers was lost, or undefined while a manager is reachable. */
   lostAtMs(): UnixMs | undefined;
-  /** Returns true for a short time after offline mode has ended, in which other nodes may still be disconnected. */
+  /**
+   * Returns true for a short time after this node has reconnected to the managers. Other nodes may still be
+   * disconnected during that time.
+   */
   isHandingOver(): boolean;
   managerReached(): void;
   /** Records the loss of contact. Returns true if a manager was reachable until now. */
@@ -45,9 +48,9 @@ export function createOfflineMode(nowMs: () => UnixMs): OfflineMode {
       lostAtMs = undefined;
     },
     managersLost: () => {
-      const wereHeard = lostAtMs === undefined;
+      const wasConnected = lostAtMs === undefined;
       lostAtMs ??= nowMs();
-      return wereHeard;
+      return wasConnected;
     },
   };
 }

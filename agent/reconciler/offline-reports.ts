@@ -13,7 +13,10 @@ import type { ReconcilerOutput } from "./protocol.ts";
 import { awaitedServices } from "./start-order.ts";
 import type { TaskRecords } from "./task-records.ts";
 
-/** The time that disconnected nodes get to remove a task from their load balancers before the task is stopped. */
+/**
+ * Nodes that cannot reach a manager get this long to remove a task from their load balancers before the task is
+ * stopped.
+ */
 const PEER_WITHDRAWAL_MS = 1_000;
 
 export type OfflineReports = {
@@ -26,8 +29,9 @@ export type OfflineReports = {
    */
   publishServing(): UnixMs | undefined;
   /**
-   * Returns the time until which a task must keep running because `publishServing` has only just withdrawn it, or
-   * undefined if it may be stopped. The managers' own withdrawal does not reach nodes that are still disconnected.
+   * Returns the earliest time at which a task may be stopped, or undefined if it may be stopped now. The delay gives
+   * nodes that cannot reach a manager time to remove the task from their load balancers. They learn of the removal only
+   * from `publishServing`.
    */
   stopHeldUntilMs(taskId: string): UnixMs | undefined;
   /**
@@ -40,9 +44,12 @@ export type OfflineReports = {
    * stopped a fixed time after that, and an agent restart must not reset this timer.
    */
   storeLossTime(): void;
-  /** Records a peer's report of its cron jobs. Reports are kept only while no manager is reachable. */
+  /** Records another node's report of its cron jobs. Reports are kept only while no manager is reachable. */
   takeJobs(nodeId: NodeId, jobs: readonly JobReport[] | undefined): void;
-  /** Returns the peers' reports of their cron jobs, after storing the runs that they mention. */
+  /**
+   * Returns the other nodes' reports of their cron jobs. Also saves the time of each job's latest run from those
+   * reports.
+   */
   peerJobs(): PeerJobs;
   /** From now on, publishes that no local task can receive traffic. Called when the host is shutting down. */
   withdrawAll(): void;
@@ -52,36 +59,39 @@ export function createOfflineReports(deps: {
   set: DesiredSet;
   records: TaskRecords;
   engine: Pick<EngineLink, "outage">;
-  alone: OfflineMode;
+  offlineMode: OfflineMode;
   nowMs(): UnixMs;
   /** Returns how far `nowMs` is ahead of the cluster's time. */
   aheadMs(): number;
   output(output: ReconcilerOutput): void;
 }): OfflineReports {
-  const { set, records, engine, alone, nowMs, output } = deps;
+  const { set, records, engine, offlineMode, nowMs, output } = deps;
   let lastServing: string | undefined;
   let lastAwaited = "";
   let isWithdrawn = false;
-  /** For each task that was published as serving, the time of its withdrawal, if any. */
+  /**
+   * The tasks that were announced to other nodes as able to receive traffic. The value is the time at which that
+   * announcement was withdrawn, if it was.
+   */
   const published = new Map<string, UnixMs | undefined>();
   const peers = new Map<NodeId, readonly JobReport[]>();
   const localJobs = () => ({ tasks: set.now().tasks, nowMs: nowMs(), aheadMs: deps.aheadMs() });
   const storeRuns = () => storeOtherRuns({ ...localJobs(), records }, peers);
   const ownJobs = () => {
     const reports = jobReports({ ...localJobs(), records: records.all });
-    // A node that can start nothing leaves the runs to its peers.
+    // If this node cannot start containers, remove its rank, so that another node is chosen to run the cron jobs.
     const mayStart = !isWithdrawn && !engine.outage();
     if (!mayStart) for (const report of reports) delete report.rank;
     return { jobs: reports, jobPeers: standbyPeers(set.now().tasks) };
   };
   return {
     takeJobs: (nodeId, jobs) => {
-      if (jobs === undefined || alone.lostAtMs() === undefined) peers.delete(nodeId);
+      if (jobs === undefined || offlineMode.lostAtMs() === undefined) peers.delete(nodeId);
       else peers.set(nodeId, jobs);
       storeRuns();
     },
     peerJobs: () => {
-      if (alone.lostAtMs() === undefined) peers.clear();
+      if (offlineMode.lostAtMs() === undefined) peers.clear();
       else storeRuns();
       return peers;
     },
@@ -89,8 +99,8 @@ export function createOfflineReports(deps: {
       isWithdrawn = true;
     },
     publishServing: () => {
-      const fromMs = alone.fromMs();
-      if (fromMs === undefined ? !alone.isHandingOver() : nowMs() < fromMs) {
+      const fromMs = offlineMode.fromMs();
+      if (fromMs === undefined ? !offlineMode.isHandingOver() : nowMs() < fromMs) {
         published.clear();
         lastServing = undefined;
         return fromMs;
@@ -116,7 +126,7 @@ export function createOfflineReports(deps: {
     },
     stopHeldUntilMs: (taskId) => {
       const withdrawnAtMs = published.get(taskId);
-      if (withdrawnAtMs === undefined || !alone.isHandingOver()) return undefined;
+      if (withdrawnAtMs === undefined || !offlineMode.isHandingOver()) return undefined;
       const isHeld = Math.abs(nowMs() - withdrawnAtMs) < PEER_WITHDRAWAL_MS;
       return isHeld ? withdrawnAtMs + PEER_WITHDRAWAL_MS : undefined;
     },
@@ -127,7 +137,7 @@ export function createOfflineReports(deps: {
       lastAwaited = text;
     },
     storeLossTime: () => {
-      const sinceMs = alone.lostAtMs();
+      const sinceMs = offlineMode.lostAtMs();
       for (const { id, serviceLabels } of set.now().tasks.values()) {
         const record = records.all.get(id);
         if (!record || stopsAfterMs(serviceLabels) === undefined) continue;

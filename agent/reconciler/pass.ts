@@ -44,14 +44,14 @@ export type PassInputs = {
 };
 
 export type PassDeps = {
-  ports: ExecuteDeps & { journal: LocalStore; isFirstSinceBoot?: boolean; nowMs(): UnixMs };
+  io: ExecuteDeps & { store: LocalStore; isFirstSinceBoot?: boolean; nowMs(): UnixMs };
   set: DesiredSet;
   records: TaskRecords;
   engine: EngineLink;
   steps: StepRunner;
   networks: NetworkChanges;
-  look: EngineSnapshot;
-  alone: OfflineMode;
+  snapshot: EngineSnapshot;
+  offlineMode: OfflineMode;
   offline: OfflineReports;
   processes: ProcessWatch;
   inputs: Readonly<PassInputs>;
@@ -63,10 +63,10 @@ export type PassDeps = {
  * iteration is due, if any.
  */
 export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
-  const { ports, set, records, engine, steps, networks, look } = deps;
-  const { alone, offline, processes, inputs, isStopped } = deps;
-  const { journal, nowMs } = ports;
-  const noteHostEnds = ports.isFirstSinceBoot ? createRebootDetector(records) : undefined;
+  const { io, set, records, engine, steps, networks, snapshot } = deps;
+  const { offlineMode, offline, processes, inputs, isStopped } = deps;
+  const { store, nowMs } = io;
+  const detectReboot = io.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
 
   /** @throws {ClusterError} if the engine's state cannot be read. */
@@ -74,12 +74,12 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const clusterId = set.now().settings?.clusterId;
     if (clusterId === undefined) return undefined; // The node has not received its settings yet.
     steps.abortUnwanted(set.now());
-    const { unansweredTaskIds, wakeAtMs = Infinity } = await look.refresh(clusterId);
+    const { unansweredTaskIds, wakeAtMs = Infinity } = await snapshot.refresh(clusterId);
     if (isStopped()) return undefined;
     engine.observed();
-    await processes.confirmExits(look.seen().containers);
+    await processes.confirmExits(snapshot.seen().containers);
     if (isStopped()) return undefined;
-    return Math.min(wakeAtMs, act(look.seen(), clusterId, unansweredTaskIds) ?? Infinity);
+    return Math.min(wakeAtMs, act(snapshot.seen(), clusterId, unansweredTaskIds) ?? Infinity);
   };
 
   const act = (
@@ -87,19 +87,19 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     clusterId: string,
     unansweredTaskIds: ReadonlySet<string>,
   ): UnixMs | undefined => {
-    const untouchable = () => steps.busyTaskIds().union(unansweredTaskIds);
-    const wanted = set.now();
+    const skippedTaskIds = () => steps.busyTaskIds().union(unansweredTaskIds);
+    const desired = set.now();
     // Ignore the containers of unknown tasks until a manager has sent the full list of assignments, because those tasks
     // may still be assigned to this node.
-    const containers = journal.hasCompleteSet()
+    const containers = store.hasCompleteSet()
       ? seen.containers
-      : new Map([...seen.containers].filter(([taskId]) => wanted.tasks.has(taskId)));
-    noteHostEnds?.(containers);
+      : new Map([...seen.containers].filter(([taskId]) => desired.tasks.has(taskId)));
+    detectReboot?.(containers);
     const input: PlanInput = {
-      ...wanted,
+      ...desired,
       records: records.all,
       attempts: steps.attempts,
-      busyTaskIds: untouchable(),
+      busyTaskIds: skippedTaskIds(),
       observed: { containers, networks: seen.networks },
       dockerNetworkName,
       attachedNetworkIds: new Set(set.attachedNetworks().values()),
@@ -107,25 +107,25 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       aheadMs: inputs.aheadMs,
       elsewhere: inputs.elsewhere,
       peerJobs: offline.peerJobs(),
-      aloneFromMs: alone.fromMs(),
-      lostAtMs: alone.lostAtMs(),
+      aloneFromMs: offlineMode.fromMs(),
+      lostAtMs: offlineMode.lostAtMs(),
       hostShutdown: inputs.hostShutdown,
     };
     const plan = reportAll(input);
     processes.track(containers);
     records.allObserved();
-    const aloneAtMs = offline.publishServing();
+    const offlineAtMs = offline.publishServing();
     const heldUntilMs = plan.steps.map((step) => {
       const untilMs = step.type === "stop" ? offline.stopHeldUntilMs(step.taskId) : undefined;
       if (untilMs === undefined && !isRecordStep(step)) begin(step);
       return untilMs;
     });
-    if (noteHostEnds && alone.lostAtMs() !== undefined) offline.publishAwaited();
-    const wakesAtMs = changeNetworks({ ...input, busyTaskIds: untouchable() }, clusterId);
+    if (detectReboot && offlineMode.lostAtMs() !== undefined) offline.publishAwaited();
+    const wakesAtMs = changeNetworks({ ...input, busyTaskIds: skippedTaskIds() }, clusterId);
     networks.notifyMesh(seen);
-    const left = [seen.containers, seen.networks, records.all, unansweredTaskIds];
-    if (left.every(({ size }) => size === 0)) inputs.onWiped?.();
-    const times = [plan.wakeAtMs, aloneAtMs, ...heldUntilMs, ...wakesAtMs].filter(
+    const remaining = [seen.containers, seen.networks, records.all, unansweredTaskIds];
+    if (remaining.every(({ size }) => size === 0)) inputs.onWiped?.();
+    const times = [plan.wakeAtMs, offlineAtMs, ...heldUntilMs, ...wakesAtMs].filter(
       (ms) => ms !== undefined,
     );
     return times.length > 0 ? Math.min(...times) : undefined;
@@ -153,7 +153,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
         }
         if (step.type === "report") records.report(taskId, step.record);
         else {
-          ports.files.remove(taskId);
+          io.files.remove(taskId);
           records.forget(taskId);
         }
       }
@@ -170,11 +170,11 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     const plan = planNetworks({ ...input, lastUsedMs });
     networkLastUsedMs = plan.lastUsedMs;
     const created = plan.create.map((network) =>
-      networks.begin(network.id, () => ports.networks.ensure(network, clusterId)),
+      networks.begin(network.id, () => io.networks.ensure(network, clusterId)),
     );
     const removed = plan.remove.map((id) => {
       const dockerId = observed.networks.get(id)?.dockerId;
-      return dockerId ? networks.begin(id, () => ports.networks.remove(dockerId)) : undefined;
+      return dockerId ? networks.begin(id, () => io.networks.remove(dockerId)) : undefined;
     });
     return [plan.wakeAtMs, ...created, ...removed];
   };
@@ -182,12 +182,12 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const begin = (step: EngineStep) =>
     steps.begin(step, (signal) => {
       const notice = createFetchNotice(records, step.taskId);
-      return executeStep(ports, {
+      return executeStep(io, {
         step,
-        plugin: look.pluginOf(step),
-        wanted: set.now(),
+        plugin: snapshot.pluginOf(step),
+        desired: set.now(),
         platform: engine.platform(),
-        container: look.seen().containers.get(step.taskId),
+        container: snapshot.seen().containers.get(step.taskId),
         signal,
         onFetch: notice.begin,
       }).then((outcome) => {

@@ -47,7 +47,7 @@ export type PlanInput = {
   lostAtMs?: UnixMs | undefined;
   /** The tasks on other nodes that local tasks depend on. Absent until they are known. */
   elsewhere?: readonly RemoteTask[] | undefined;
-  /** The peers' reports of their cron jobs. */
+  /** The other nodes' reports of their cron jobs, received while no manager is reachable. */
   peerJobs?: PeerJobs | undefined;
   hostShutdown?: HostShutdown | undefined;
 };
@@ -87,7 +87,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
     // container's exit wakes the reconciler.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
     if (step && !isHeld) plan.steps.push(step);
-    const nextMs = Math.min(wakeAtMs ?? Infinity, later(stopAtMs, input.nowMs));
+    const nextMs = Math.min(wakeAtMs ?? Infinity, ifInFuture(stopAtMs, input.nowMs));
     if (nextMs < Infinity) plan.wakeAtMs = Math.min(nextMs, plan.wakeAtMs ?? nextMs);
   }
   return plan;
@@ -118,7 +118,7 @@ function heldAfterBoot(task: Task, input: PlanInput): UnixMs | undefined {
   return heldUntilMs(task, { ...input, aloneFromMs });
 }
 
-function later(atMs: UnixMs | undefined, nowMs: UnixMs): UnixMs {
+function ifInFuture(atMs: UnixMs | undefined, nowMs: UnixMs): UnixMs {
   return atMs !== undefined && atMs > nowMs ? atMs : Infinity;
 }
 
@@ -166,9 +166,10 @@ export function planNetworks(
   const used = new Set<string>(input.attachedNetworkIds);
   for (const task of input.tasks.values()) {
     const { status } = currentRecord(task, input.records.get(task.id));
-    const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
-    // A standby task's container is started again for each run, and refers to its networks by their engine IDs.
-    if (isWanted && (task.standby || !isTaskDead(status.state))) {
+    const isDesired = task.desiredState !== "shutdown" && task.desiredState !== "remove";
+    // Keep the networks of a cron job's standby task even after it exits. Its container is started again for each run,
+    // and refers to the networks by their engine IDs.
+    if (isDesired && (task.standby || !isTaskDead(status.state))) {
       for (const id of managedNetworkIds(task, input.networks)) used.add(id);
     }
   }
@@ -187,21 +188,21 @@ export function planNetworks(
    * The IDs of old networks that hold a name or subnet needed by a new network. They are removed without the usual
    * delay.
    */
-  const awaitedIds = new Set<string>();
+  const conflictingIds = new Set<string>();
   for (const id of used) {
     const network = input.networks.get(id);
     if (!network || observed.networks.has(id)) continue;
-    const inTheWay = [...observed.networks.values()].filter((other) =>
+    const conflicting = [...observed.networks.values()].filter((other) =>
       conflictsWithNetwork(other, network),
     );
-    for (const { networkId } of inTheWay) awaitedIds.add(networkId);
-    if (inTheWay.length === 0) plan.create.push(network);
+    for (const { networkId } of conflicting) conflictingIds.add(networkId);
+    if (conflicting.length === 0) plan.create.push(network);
   }
   for (const [id, { isLocal }] of observed.networks) {
     const lastMs = used.has(id) ? nowMs : (input.lastUsedMs.get(id) ?? nowMs);
     plan.lastUsedMs.set(id, lastMs);
     if (used.has(id)) continue;
-    const dueMs = lastMs + (isLocal || awaitedIds.has(id) ? 0 : NETWORK_LINGER_MS);
+    const dueMs = lastMs + (isLocal || conflictingIds.has(id) ? 0 : NETWORK_LINGER_MS);
     if (dueMs <= nowMs) plan.remove.push(id);
     else plan.wakeAtMs = Math.min(dueMs, plan.wakeAtMs ?? dueMs);
   }

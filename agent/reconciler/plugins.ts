@@ -38,7 +38,7 @@ export type Plugins = {
   privilegesOf(remote: string, registryAuth: string | undefined): Promise<Privilege[]>;
   /** Pulls a plugin under `name`, or upgrades a disabled plugin. Resolves when the pull has finished. */
   install(
-    what: { name: string; remote: string; isUpgrade: boolean; privileges: Privilege[] },
+    request: { name: string; remote: string; isUpgrade: boolean; privileges: Privilege[] },
     registryAuth: string | undefined,
   ): Promise<void>;
   set(name: string, env: readonly string[]): Promise<void>;
@@ -81,10 +81,10 @@ export function takenOverPlugins(
   tasks: ReadonlyMap<string, Task>,
   records: ReadonlyMap<string, TaskRecord>,
 ): Map<string, TaskRecord> {
-  const own = ownPlugins(records);
+  const ownedNames = ownPlugins(records);
   const taken = new Map<string, TaskRecord>();
   for (const { name } of plugins) {
-    const taskId = own.has(name) ? ownerOf(name, tasks, records) : undefined;
+    const taskId = ownedNames.has(name) ? ownerOf(name, tasks, records) : undefined;
     const task = taskId === undefined ? undefined : tasks.get(taskId);
     if (!task || records.get(task.id)?.plugin === name) continue;
     taken.set(task.id, { ...currentRecord(task, records.get(task.id)), plugin: name });
@@ -98,15 +98,15 @@ export function pluginContainers(
   tasks: ReadonlyMap<string, Task>,
   records: ReadonlyMap<string, TaskRecord>,
 ): Map<string, ObservedContainer> {
-  const own = ownPlugins(records);
-  const found = new Map<string, ObservedContainer>();
+  const ownedNames = ownPlugins(records);
+  const containers = new Map<string, ObservedContainer>();
   for (const plugin of plugins) {
-    if (!own.has(plugin.name)) continue;
+    if (!ownedNames.has(plugin.name)) continue;
     const taskId = ownerOf(plugin.name, tasks, records);
     if (taskId === undefined) continue;
     const state = stateOf(plugin, tasks.get(taskId), records.get(taskId));
     if (state === undefined) continue;
-    found.set(taskId, {
+    containers.set(taskId, {
       id: plugin.id,
       taskId,
       name: plugin.name,
@@ -118,7 +118,7 @@ export function pluginContainers(
       hostPorts: [],
     });
   }
-  return found;
+  return containers;
 }
 
 /**
@@ -133,18 +133,18 @@ function ownerOf(
   let owner: { id: string; rank: number[] } | undefined;
   for (const id of new Set([...tasks.keys(), ...records.keys()])) {
     const task = tasks.get(id);
-    const wanted = task?.spec.PluginSpec && pluginName(task.spec.PluginSpec);
-    if ((wanted ?? records.get(id)?.plugin) !== name) continue;
+    const specName = task?.spec.PluginSpec && pluginName(task.spec.PluginSpec);
+    if ((specName ?? records.get(id)?.plugin) !== name) continue;
     const rank = [task && isLive(task, records.get(id)) ? 2 : task ? 1 : 0, task?.createdAtMs ?? 0];
-    const isBefore = (index: number) => (rank[index] ?? 0) - (owner?.rank[index] ?? -1);
-    if ((isBefore(0) || isBefore(1)) >= 0) owner = { id, rank };
+    const compareRank = (index: number) => (rank[index] ?? 0) - (owner?.rank[index] ?? -1);
+    if ((compareRank(0) || compareRank(1)) >= 0) owner = { id, rank };
   }
   return owner?.id;
 }
 
 function isLive(task: Task, record: TaskRecord | undefined): boolean {
-  const isWanted = task.desiredState !== "shutdown" && task.desiredState !== "remove";
-  return isWanted && !isTaskDead(currentRecord(task, record).status.state);
+  const isDesired = task.desiredState !== "shutdown" && task.desiredState !== "remove";
+  return isDesired && !isTaskDead(currentRecord(task, record).status.state);
 }
 
 /**
@@ -160,7 +160,7 @@ function stateOf(
   if (!task || !spec || !isLive(task, record)) return plugin.isEnabled ? "running" : "exited";
   const { state } = currentRecord(task, record).status;
   if (!taskStateAtLeast(state, "ready")) {
-    return !plugin.isEnabled && isAsWanted(plugin, spec) ? "created" : undefined;
+    return !plugin.isEnabled && matchesSpec(plugin, spec) ? "created" : undefined;
   }
   if (plugin.isEnabled) return "running";
   // If the spec asks for a disabled plugin, there is nothing to enable. Treat it as running once its task has reached
@@ -169,7 +169,7 @@ function stateOf(
   return taskStateAtLeast(state, "running") ? "exited" : "created";
 }
 
-function isAsWanted(plugin: EnginePlugin, spec: PluginSpec): boolean {
+function matchesSpec(plugin: EnginePlugin, spec: PluginSpec): boolean {
   return isFrom(plugin, spec) && (spec.env ?? []).every((line) => plugin.env.includes(line));
 }
 
@@ -213,10 +213,10 @@ export async function preparePlugin(
 }
 
 /** Rejects a plugin that requests privileges the spec does not grant. The engine's own error would not name them. */
-function checkPrivileges(remote: string, spec: PluginSpec, wanted: Privilege[]): void {
-  const missing = wanted.flatMap(({ Name, Value }) => {
-    const given = spec.privileges?.find(({ name }) => name === Name)?.value ?? [];
-    const values = Value.filter((value) => !given.includes(value));
+function checkPrivileges(remote: string, spec: PluginSpec, requested: Privilege[]): void {
+  const missing = requested.flatMap(({ Name, Value }) => {
+    const granted = spec.privileges?.find(({ name }) => name === Name)?.value ?? [];
+    const values = Value.filter((value) => !granted.includes(value));
     return values.length > 0 ? [`${Name} [${values.join(" ")}]`] : [];
   });
   if (missing.length === 0) return;

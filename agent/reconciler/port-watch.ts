@@ -34,9 +34,9 @@ type PortPoll = { pid: number; atMs: UnixMs; nextAtMs: UnixMs; openPorts: string
 
 export function createPortWatch(readOpenPorts: (pid: number) => string[] | undefined): PortWatch {
   /** The latest poll of each container, by container ID. */
-  let looks = new Map<string, PortPoll>();
-  const lookAt = (container: ObservedContainer, nowMs: UnixMs): PortPoll => {
-    const last = looks.get(container.id);
+  let polls = new Map<string, PortPoll>();
+  const pollContainer = (container: ObservedContainer, nowMs: UnixMs): PortPoll => {
+    const last = polls.get(container.id);
     const isDue = !last || last.pid !== container.pid || nowMs >= last.nextAtMs;
     // If the clock was set back, poll now instead of waiting.
     if (!isDue && nowMs >= last.atMs) return last;
@@ -46,23 +46,23 @@ export function createPortWatch(readOpenPorts: (pid: number) => string[] | undef
   };
   return {
     poll: (containers, tasks, records, nowMs) => {
-      const next: typeof looks = new Map();
+      const next: typeof polls = new Map();
       const seen = new Map(containers);
       const wakes: UnixMs[] = [];
       for (const [taskId, container] of containers) {
         const task = tasks.get(taskId);
         if (!task || !needsPolling(task, records.get(taskId), container)) continue;
-        const look = lookAt(container, nowMs);
-        next.set(container.id, look);
-        if (!look.openPorts) continue;
-        const looked = { ...container, openPorts: look.openPorts };
-        seen.set(taskId, looked);
-        const isNews = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
+        const result = pollContainer(container, nowMs);
+        next.set(container.id, result);
+        if (!result.openPorts) continue;
+        const withPorts = { ...container, openPorts: result.openPorts };
+        seen.set(taskId, withPorts);
+        const isYoung = !task.portsSeenBefore && sinceStartMs(container, nowMs) < YOUNG_MS;
         // Wake the reconciler for the next poll only if the task is new or is still waiting for a port. Otherwise the
         // poll can wait until the reconciler runs anyway.
-        if (isNews || listenWait(task, looked, nowMs)) wakes.push(look.nextAtMs);
+        if (isYoung || listenWait(task, withPorts, nowMs)) wakes.push(result.nextAtMs);
       }
-      looks = next;
+      polls = next;
       return { containers: seen, ...(wakes.length > 0 ? { wakeAtMs: Math.min(...wakes) } : {}) };
     },
   };

@@ -56,18 +56,18 @@ export function startProcessWatch(options: {
   };
   const check = () => {
     const isEngineDown = engine.outage() !== undefined;
-    const steadyMs = performance.now();
+    const monotonicMs = performance.now();
     const before = exits;
     exits = new Map();
     let hasReported = false;
     for (const task of set.now().tasks.values()) {
       const record = currentRecord(task, records.all.get(task.id));
       if (isTaskDead(record.status.state)) continue;
-      const exitedAtMs = hasExited(record) ? (before.get(task.id) ?? steadyMs) : undefined;
+      const exitedAtMs = hasExited(record) ? (before.get(task.id) ?? monotonicMs) : undefined;
       if (exitedAtMs === undefined && !isEngineDown && !engine.hasStopped()) continue;
       if (exitedAtMs !== undefined) exits.set(task.id, exitedAtMs);
       const next = stepWithoutEngine(task, record, {
-        exitedForMs: exitedAtMs === undefined ? undefined : steadyMs - exitedAtMs,
+        exitedForMs: exitedAtMs === undefined ? undefined : monotonicMs - exitedAtMs,
         isEngineDown,
         stopsContainers: engine.hasStopped() && !engine.hasLiveRestore(),
         wasSignalled: options.wasSignalled(record.status.container?.id ?? ""),

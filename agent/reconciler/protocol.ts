@@ -54,8 +54,8 @@ export type ReconcilerInput =
    */
   | { type: "elsewhere"; tasks: RemoteTask[] }
   /**
-   * Passes on a peer's report of its cron jobs. `jobs` is empty if the peer is unreachable, and undefined if it is up
-   * but reports none (standby-runs.ts).
+   * Passes on another node's report of its cron jobs (standby-runs.ts). `jobs` is empty if that node is unreachable,
+   * and undefined if it is up but sends no report.
    */
   | { type: "peer-jobs"; nodeId: NodeId; jobs: JobReport[] | undefined }
   /** Reports whether other nodes at this site (the same LAN) can supply images. */
@@ -64,7 +64,8 @@ export type ReconcilerInput =
   | { type: "image-answered"; id: number }
   /**
    * Responds to `image-wanted` once the image's layers have been fetched from the LAN's shared image cache. The engine
-   * can now pull the image, unless `rateLimit` describes a registry's rate limit. No `image-pulled` follows then.
+   * can now pull the image. If `rateLimit` is set, a registry's rate limit forbids the pull, and no `image-pulled`
+   * message follows.
    */
   | { type: "image-seeded"; id: number; rateLimit?: string }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
@@ -79,7 +80,7 @@ export type ReconcilerResponse =
   | { type: "description"; description: NodeDescription }
   | { type: "use"; use: LocalUsage }
   | { type: "kept"; isKept: boolean }
-  /** `left` has the names of the containers that are still running. */
+  /** The response to `stop-tasks`. `left` has the names of the containers that are still running. */
   | { type: "tasks-stopped"; left: string[] }
   | { type: "done" };
 
@@ -102,7 +103,10 @@ export type ReconcilerOutput =
       taskIds: string[];
       /** The tasks that have started but are not listening yet. */
       awaitingIds?: string[];
-      /** The local tasks of cron jobs, and the peers whose reports they wait for. Present only in offline mode. */
+      /**
+       * This node's cron job tasks. `jobPeers` lists the nodes whose reports are needed before those jobs may run here.
+       * Both are present only while no manager is reachable.
+       */
       jobs?: JobReport[];
       jobPeers?: NodeId[];
     }

@@ -17,7 +17,10 @@ export function failureIn(line: FailedLine): string | undefined {
   return line.errorDetail?.message ?? line.error;
 }
 
-/** The start of the message about a registry's rate limit. `docker service ps` shows only 30 characters of an error. */
+/**
+ * The start of the error message about a registry's rate limit. It comes first because `docker service ps` shows only
+ * 30 characters of an error.
+ */
 export const RATE_LIMIT_PREFIX = "registry rate limit";
 
 /** Statuses that mean that a layer has been downloaded completely. */

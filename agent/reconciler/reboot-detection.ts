@@ -29,15 +29,15 @@ export function createRebootDetector(
   records: Pick<TaskRecords, "all" | "put">,
 ): (containers: Observed["containers"]) => void {
   /** The tasks that were active before the reboot, and whose containers have not been inspected since. */
-  const left = new Set(
+  const uninspected = new Set(
     [...records.all].flatMap(([taskId, { status }]) => (isTaskDead(status.state) ? [] : [taskId])),
   );
   return (containers) => {
-    for (const taskId of left) {
+    for (const taskId of uninspected) {
       const container = containers.get(taskId);
       const record = records.all.get(taskId);
       if (record && !container) continue;
-      left.delete(taskId);
+      uninspected.delete(taskId);
       if (record && container?.state === "exited") {
         records.put(taskId, { ...record, hasEndedWithHost: true });
       }

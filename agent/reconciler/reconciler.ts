@@ -46,7 +46,7 @@ export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
   readOpenPorts(pid: number): string[] | undefined;
   probes: LivenessProbes;
-  journal: LocalStore;
+  store: LocalStore;
   /** True if the host has rebooted since a reconciler last ran. */
   isFirstSinceBoot?: boolean;
   nowMs(): UnixMs;
@@ -102,16 +102,16 @@ const WAKE_DELAY_MS = 5;
 const WIPE_TIMEOUT_MS = 60_000;
 
 /** Starts the loop from the state in node.db, without waiting for a manager or for the engine. */
-export function startReconciler(ports: ReconcilerDeps): Reconciler {
-  const { docker, probes, journal, nowMs, output } = ports;
+export function startReconciler(deps: ReconcilerDeps): Reconciler {
+  const { docker, probes, store, nowMs, output } = deps;
   const loop = startLoop(() => pass(), {
     nowMs,
     // The engine is unreachable, or returned an unusable response.
     onFailure: (error) => engine.lost(error),
   });
   const { wake } = loop;
-  const set = createDesiredSet(journal);
-  const records = createTaskRecords(journal, output);
+  const set = createDesiredSet(store);
+  const records = createTaskRecords(store, output);
   const observer = createObserver({
     docker,
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
@@ -120,7 +120,7 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
   const engine = createEngineLink({
     docker,
     probes,
-    journal,
+    store,
     observer,
     nowMs,
     output,
@@ -135,13 +135,14 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
       wake();
     },
   });
-  const look = createEngineSnapshot({ ports, set, engine, observer, steps, records, networks });
-  const alone = createOfflineMode(nowMs);
+  const shared = { set, records, engine, steps, networks };
+  const snapshot = createEngineSnapshot({ ...shared, io: deps, observer });
+  const offlineMode = createOfflineMode(nowMs);
   const offline = createOfflineReports({
     set,
     records,
     engine,
-    alone,
+    offlineMode,
     nowMs,
     aheadMs: () => inputs.aheadMs,
     output,
@@ -156,15 +157,15 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
     onChecked: () => void offline.publishServing(),
   });
   const inputs: PassInputs = { aheadMs: 0, elsewhere: undefined, onWiped: undefined };
-  const parts = { set, records, engine, steps, networks, look, alone, offline, processes };
-  const pass = createPass({ ports, ...parts, inputs, isStopped: loop.isStopped });
+  const parts = { ...shared, snapshot, offlineMode, offline, processes };
+  const pass = createPass({ io: deps, ...parts, inputs, isStopped: loop.isStopped });
   const managerReached = () => {
-    if (alone.lostAtMs() === undefined) return;
-    alone.managerReached();
+    if (offlineMode.lostAtMs() === undefined) return;
+    offlineMode.managerReached();
     offline.storeLossTime();
   };
   const running = () =>
-    [...look.seen().containers.values()].filter(({ state }) => state === "running");
+    [...snapshot.seen().containers.values()].filter(({ state }) => state === "running");
   wake();
 
   return {
@@ -190,9 +191,9 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
       wake();
     },
     managersLost: () => {
-      const isNews = alone.managersLost();
+      const wasConnected = offlineMode.managersLost();
       offline.storeLossTime();
-      if (isNews) wake();
+      if (wasConnected) wake();
     },
     runsElsewhere: (tasks) => {
       inputs.elsewhere = tasks;
@@ -220,21 +221,21 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
         const isDone = await wiped;
         clearTimeout(timer);
         inputs.onWiped = undefined;
-        if (!isDone) throw notWiped(look.seen());
+        if (!isDone) throw wipeTimeoutError(snapshot.seen());
       }
       set.forget();
       records.clear();
       steps.attempts.clear();
-      journal.clear();
+      store.clear();
     },
     stopTasks: () =>
       stopForShutdown({
         set,
         running,
         isBusy: () => steps.isRunning("start") || steps.isRunning("stop"),
-        isOffline: () => alone.lostAtMs() !== undefined,
+        isOffline: () => offlineMode.lostAtMs() !== undefined,
         isEngineDown: () => engine.outage() !== undefined,
-        drainConnections: ports.drainConnections,
+        drainConnections: deps.drainConnections,
         enter: (stage) => {
           inputs.hostShutdown = stage;
           processes.stop();
@@ -250,7 +251,7 @@ export function startReconciler(ports: ReconcilerDeps): Reconciler {
       engine.close();
       await ended;
       engine.close();
-      journal.close();
+      store.close();
     },
   };
 }
@@ -260,7 +261,7 @@ function lastKnownRunMs(records: ReadonlyMap<string, TaskRecord>): UnixMs {
   return Math.max(0, ...times);
 }
 
-function notWiped({ containers, networks }: Observed): ClusterError {
+function wipeTimeoutError({ containers, networks }: Observed): ClusterError {
   return new ClusterError(
     "deadline",
     `Cannot remove all task containers and networks within ${WIPE_TIMEOUT_MS / 1_000} s: ${containers.size} containers and ${networks.size} networks remain; check that the Docker Engine is running and that no other container uses these networks`,
@@ -277,7 +278,7 @@ function startLoop(
   { nowMs, onFailure }: { nowMs(): UnixMs; onFailure(error: ClusterError): number },
 ) {
   let isStopped = false;
-  let isPassing = false;
+  let isPassRunning = false;
   let isDue = false;
   let current = Promise.resolve();
   let timer: Timer | undefined;
@@ -285,7 +286,7 @@ function startLoop(
   const scheduleIn = (delayMs: number) => {
     clearTimeout(timer);
     timer = setTimeout(() => {
-      isPassing = true;
+      isPassRunning = true;
       isDue = false;
       current = run().catch(crash);
     }, delayMs);
@@ -300,14 +301,14 @@ function startLoop(
       delayMs = onFailure(error);
       isDue = false;
     } finally {
-      isPassing = false;
+      isPassRunning = false;
     }
     if (!isStopped) scheduleIn(isDue ? WAKE_DELAY_MS : Math.max(delayMs, WAKE_DELAY_MS));
   };
   return {
     wake: () => {
       if (isStopped) return;
-      if (isPassing) isDue = true;
+      if (isPassRunning) isDue = true;
       else scheduleIn(WAKE_DELAY_MS);
     },
     isStopped: () => isStopped,

@@ -11,7 +11,7 @@ import type { ReconcilerInput, ReconcilerOutput } from "./protocol.ts";
  * @throws {ClusterError} with the reason `rate-limited` if the engine must not contact the registry now.
  */
 export type Seed = (
-  wish: { reference: string; auth?: string },
+  request: { reference: string; auth?: string },
   onAnswer: () => void,
 ) => Promise<{ pulled(): void }>;
 
@@ -28,13 +28,13 @@ export function createSiteSeeds(output: (output: ReconcilerOutput) => void): {
   let lastId = 0;
   const waiting = new Map<number, { onAnswer(): void; resolve(rateLimit?: string): void }>();
   return {
-    seed: async (wish, onAnswer) => {
+    seed: async (request, onAnswer) => {
       if (!hasSite) return { pulled: () => {} };
       lastId += 1;
       const id = lastId;
       const seeded = Promise.withResolvers<string | undefined>();
       waiting.set(id, { onAnswer, resolve: seeded.resolve });
-      output({ type: "image-wanted", id, ...wish });
+      output({ type: "image-wanted", id, ...request });
       const rateLimit = await seeded.promise;
       waiting.delete(id);
       if (rateLimit !== undefined) {

@@ -1,10 +1,12 @@
 /**
- * Decides which disconnected node performs a cron job's next run (core/objects/standby.ts).
+ * Decides which node performs a cron job's next run while no manager is reachable. For this purpose, the managers place
+ * a standby task (an idle, prepared copy of the job) on several nodes (core/objects/standby.ts).
  *
- * Each node reports its tasks of cron jobs to its peers (../node/offline/peer-health.ts). A standby task may start
- * when:
- * 1. Every other node that the managers named for its slot has sent a report or is unreachable. A node that is up but
- *    sends no report can reach the managers, which then run the job, or has an older version and runs the job itself.
+ * Each node reports its cron job tasks to its peers (../node/offline/peer-health.ts). A standby task may start when
+ * both of these hold:
+ * 1. Every other node that the managers listed for the job's slot has sent a report or is unreachable. A node that is
+ *    up but sends no report blocks the start: either it can reach the managers, which then run the job, or it has an
+ *    older version and runs the job itself.
  * 2. No reported task of the slot is active, and none has a lower rank.
  *
  * Every node stores the latest run that it hears of, so a run is not repeated after the node that performed it fails.
@@ -41,8 +43,8 @@ export function jobReports({ tasks, records, nowMs, aheadMs = 0 }: LocalJobs): J
     const isStarted = standby ? record.again !== undefined : desiredState === "complete";
     const isActive = isStarted && (!isDead || nextAttemptAtMs(task, record, nowMs) !== undefined);
     const isPrepared = record.status.state === "ready" || record.again !== undefined;
-    // An ordinary task repeats its run only if the managers have told it of no standby task. It does so without
-    // consulting its peers, so it must outrank them.
+    // The task with the lowest rank runs the job. A task that is not a standby repeats its run only if the job has no
+    // standby tasks. It does not consult other nodes first, so it gets the lowest possible rank, "".
     const mayRun = standby ? isPrepared : isStarted && !task.hasStandby;
     const rank = mayRun ? { rank: standby ? task.id : "" } : {};
     const lastMs = standby
@@ -52,12 +54,12 @@ export function jobReports({ tasks, records, nowMs, aheadMs = 0 }: LocalJobs): J
   });
 }
 
-/** Returns the other nodes whose reports the local standby tasks wait for. */
+/** Returns the other nodes that must report on their cron jobs before a standby task may start on this node. */
 export function standbyPeers(tasks: LocalJobs["tasks"]): NodeId[] {
   return [...new Set([...tasks.values()].flatMap(({ standby }) => standby?.nodeIds ?? []))];
 }
 
-/** Reports whether this standby task is the one to perform the next run of its slot. */
+/** Returns true if this standby task, rather than one on another node, should perform its cron job's next run. */
 export function isTurnOf(task: AssignedTask, local: LocalJobs, peers: PeerJobs): boolean {
   if (!task.standby?.nodeIds.every((nodeId) => peers.has(nodeId))) return false;
   return reportsOfSlot(task, jobReports(local), peers).every(
@@ -65,7 +67,9 @@ export function isTurnOf(task: AssignedTask, local: LocalJobs, peers: PeerJobs):
   );
 }
 
-/** Stores the time of the latest run of other tasks in the record of each standby task. */
+/**
+ * Saves in each standby task's record when another task last ran the same cron job, so that the run is not repeated.
+ */
 export function storeOtherRuns(
   local: Omit<LocalJobs, "records"> & { records: TaskRecords },
   peers: PeerJobs,
@@ -87,7 +91,7 @@ export function storeOtherRuns(
 }
 
 function reportsOfSlot(task: AssignedTask, own: JobReport[], peers: PeerJobs): JobReport[] {
-  // Each node is a slot of its own in a global job.
+  // A global job (slot 0) runs on every node independently, so only this node's reports count.
   const reports = task.slot === 0 ? own : [own, ...peers.values()].flat();
   return reports.filter(
     ({ serviceId, slot }) => serviceId === task.serviceId && slot === task.slot,

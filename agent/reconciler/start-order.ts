@@ -18,7 +18,7 @@ export const AWAITED_MS = 60_000;
 /** A task on another node. `isServing` is true if that node reports that the task can receive traffic. */
 export type RemoteTask = { serviceName: string; isServing: boolean };
 
-type Known = {
+type TaskStates = {
   tasks: ReadonlyMap<string, Task>;
   records: ReadonlyMap<string, TaskRecord>;
   /** The tasks on other nodes of the services that local tasks depend on. Absent until they are known. */
@@ -26,7 +26,7 @@ type Known = {
 };
 
 /** Returns the names of the services that local tasks must wait for before they restart. */
-export function awaitedServices({ tasks, records }: Known): string[] {
+export function awaitedServices({ tasks, records }: TaskStates): string[] {
   const names = new Set<string>();
   for (const [taskId, { hasEndedWithHost }] of records) {
     const task = hasEndedWithHost && tasks.get(taskId);
@@ -41,22 +41,24 @@ export function awaitedServices({ tasks, records }: Known): string[] {
  */
 export function heldUntilMs(
   task: Task,
-  known: Known & { aloneFromMs: UnixMs },
+  states: TaskStates & { aloneFromMs: UnixMs },
 ): UnixMs | undefined {
   const isHeld = awaitedOf(task).some(({ serviceName, condition }) => {
-    const here = [...known.tasks.values()].flatMap((one) => {
-      if (one.serviceName !== serviceName || one.desiredState !== "running") return [];
-      const status = known.records.get(one.id)?.status ?? one.status;
-      return condition === "healthy" ? status.state === "running" : hasStarted({ ...one, status });
+    const localReadiness = [...states.tasks.values()].flatMap((other) => {
+      if (other.serviceName !== serviceName || other.desiredState !== "running") return [];
+      const status = states.records.get(other.id)?.status ?? other.status;
+      return condition === "healthy"
+        ? status.state === "running"
+        : hasStarted({ ...other, status });
     });
-    if (condition === "started" && here.includes(true)) return false;
-    if (!known.elsewhere) return true;
-    const there = known.elsewhere.filter((one) => one.serviceName === serviceName);
-    const all = [...here, ...there.map(({ isServing }) => isServing)];
+    if (condition === "started" && localReadiness.includes(true)) return false;
+    if (!states.elsewhere) return true;
+    const remoteTasks = states.elsewhere.filter((other) => other.serviceName === serviceName);
+    const all = [...localReadiness, ...remoteTasks.map(({ isServing }) => isServing)];
     // Do not wait for a service without tasks, which was removed or scaled to 0.
     return condition === "started" ? all.length > 0 && !all.includes(true) : all.includes(false);
   });
-  return isHeld ? known.aloneFromMs + AWAITED_MS : undefined;
+  return isHeld ? states.aloneFromMs + AWAITED_MS : undefined;
 }
 
 function awaitedOf({ serviceLabels }: Task) {

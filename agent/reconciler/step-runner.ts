@@ -38,7 +38,7 @@ export type StepRunner = {
    */
   observed(ended: FinishedStep, isKnown: boolean): void;
   /** Aborts the running `prepare` operation (such as an image pull) of each task that should no longer run. */
-  abortUnwanted(wanted: DesiredNodeState): void;
+  abortUnwanted(desiredState: DesiredNodeState): void;
   /**
    * Clears the retry backoff of failed `prepare` operations, because a missing network, secret or config may now be
    * available.
@@ -57,7 +57,8 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     const isSame = last?.step === step.type;
     const nowMs = options.nowMs();
     const isRateLimited = outcome.type === "rate-limited";
-    // The wait for a rate limit has its own, longer timeout.
+    // Restart the timeout when the task starts or stops waiting for a registry's rate limit, because that wait has its
+    // own, longer timeout.
     const isSameWait =
       isSame && !last.isEngineAway && (last.isRateLimited ?? false) === isRateLimited;
     // Record the operation even if it reported success. If the same operation is needed again, this one had no effect,
@@ -87,8 +88,8 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     },
     begin: (step, run) => {
       const { taskId } = step;
-      const alike = [...busy.values()].filter((other) => other.step.type === step.type);
-      if (alike.length >= limits[step.type]) return;
+      const sameKind = [...busy.values()].filter((other) => other.step.type === step.type);
+      if (sameKind.length >= limits[step.type]) return;
       const abort = new AbortController();
       busy.set(taskId, { step, abort });
       run(abort.signal).then((outcome) => {
@@ -104,10 +105,10 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     giveBack: (taken) => {
       ended = [...taken, ...ended];
     },
-    observed: (one, isKnown) => {
-      busy.delete(one.taskId);
-      if (isKnown) noteAttempt(one);
-      else attempts.delete(one.taskId);
+    observed: (finished, isKnown) => {
+      busy.delete(finished.taskId);
+      if (isKnown) noteAttempt(finished);
+      else attempts.delete(finished.taskId);
     },
     abortUnwanted: ({ tasks }) => {
       for (const [taskId, { step, abort }] of busy) {

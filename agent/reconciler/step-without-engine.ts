@@ -71,7 +71,8 @@ export function stepWithoutEngine(
   const mayHaveExited = record.process
     ? exitedForMs !== undefined
     : taskStateAtLeast(status.state, "starting");
-  // A job that got no signal may have finished just before the engine stopped.
+  // If the engine sent the job's container no signal, the job may have finished on its own just before the engine
+  // stopped.
   const mayHaveFinished = isJob && !situation.wasSignalled;
   if (stopsContainers && mayHaveExited && !mayHaveFinished && !hasEndedWithEngine) {
     const marked = { ...record, engineStoppedAtMs: nowMs };

@@ -25,11 +25,11 @@ export function taskDns(input: {
   isInternalOnly: boolean;
 }): TaskDns {
   const { config, inherited, gateway, isInternalOnly } = input;
-  const own = config?.Options ?? [];
+  const serviceOptions = config?.Options ?? [];
   // Without an overlay network, the container uses the service's DNS servers directly. With an overlay network, it uses
   // this node's DNS server, which forwards to those servers.
-  if (gateway === undefined) return { servers: config?.Nameservers ?? [], options: own };
-  const options = own.length > 0 ? own : inherited.options;
+  if (gateway === undefined) return { servers: config?.Nameservers ?? [], options: serviceOptions };
+  const options = serviceOptions.length > 0 ? serviceOptions : inherited.options;
   const search = config?.Search?.length ? config.Search : inherited.search;
   // If any ndots option is set, even ndots:0, the engine's resolver does not forward single-label names such as service
   // names. So ndots is removed from the options passed to the engine, and is set in a resolv.conf that is mounted into
@@ -38,7 +38,7 @@ export function taskDns(input: {
   const hasNdots = rest.length < options.length;
   const settings = {
     servers: [gateway],
-    options: hasNdots ? (rest.length > 0 ? rest : [NEUTRAL_OPTION]) : own,
+    options: hasNdots ? (rest.length > 0 ? rest : [NEUTRAL_OPTION]) : serviceOptions,
   };
   // Bypass the engine's resolver if all of the task's networks are internal. Docker Engine 23.0.11, 25.0.5, 26.0 and
   // some later versions do not forward DNS queries from internal networks.

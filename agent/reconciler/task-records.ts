@@ -34,14 +34,14 @@ export type TaskRecords = {
 };
 
 export function createTaskRecords(
-  journal: LocalStore,
+  store: LocalStore,
   output: (output: ReconcilerOutput) => void,
 ): TaskRecords {
-  const records = journal.records();
+  const records = store.records();
   const pending = new Map<string, TaskStatus>();
   let timer: Timer | undefined;
   let sentAtMs = Number.NEGATIVE_INFINITY;
-  let isAllWanted = false;
+  let isFullReportRequested = false;
 
   const send = (areAll = false) => {
     clearTimeout(timer);
@@ -63,7 +63,7 @@ export function createTaskRecords(
   };
   const put = (taskId: string, record: TaskRecord) => {
     records.set(taskId, record);
-    journal.putRecord(taskId, record);
+    store.putRecord(taskId, record);
   };
 
   return {
@@ -77,14 +77,14 @@ export function createTaskRecords(
     forget: (taskId) => {
       records.delete(taskId);
       pending.delete(taskId);
-      journal.deleteRecord(taskId);
+      store.deleteRecord(taskId);
     },
     requestFullReport: () => {
-      isAllWanted = true;
+      isFullReportRequested = true;
     },
     allObserved: () => {
-      if (!isAllWanted) return;
-      isAllWanted = false;
+      if (!isFullReportRequested) return;
+      isFullReportRequested = false;
       for (const [taskId, record] of records) pending.set(taskId, reportedStatus(record));
       send(true);
     },

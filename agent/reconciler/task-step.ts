@@ -74,7 +74,10 @@ export type TaskRecord = {
   again?: LocalRestarts;
   /** Set if the container stopped because the host went down. */
   hasEndedWithHost?: true;
-  /** Set before this node stops the container for a host shutdown. The task then fails, whatever its exit code. */
+  /**
+   * Set before this node stops the container for a host shutdown. The task is then marked as failed, whatever its exit
+   * code.
+   */
   isStoppedForHost?: true;
   /** The container's first process, once it was seen running (process-watch.ts). */
   process?: ContainerProcess;
@@ -85,7 +88,7 @@ export type TaskRecord = {
   engineStoppedAtMs?: UnixMs;
   /** For a job, the cluster time at which its run ended. */
   overAtMs?: UnixMs;
-  /** For a standby task, the cluster time of the latest run that another task performed (standby-runs.ts). */
+  /** For a cron job's standby task, the cluster time at which another task last ran the job (standby-runs.ts). */
   otherRunAtMs?: UnixMs;
   /**
    * When this node lost contact with the managers. It is stored only for tasks with the label `shoal.when-silent=stop`.
@@ -111,7 +114,7 @@ export type Attempt = {
   isEngineAway: boolean;
   /** True if the container had been removed before the step ran. */
   isContainerGone?: boolean;
-  /** True if pulls from the image's registry were paused. */
+  /** True if pulls from the image's registry were paused because of its rate limit. */
   isRateLimited?: boolean;
   count: number;
   firstAtMs: UnixMs;
@@ -125,7 +128,10 @@ const RETRY_DELAY_MS = 500;
 const RETRY_DELAY_MS_MAX = 30_000;
 /** How long a task waits for its networks, secrets and configs. Source: moby waitNodeAttachments. */
 export const PREPARE_WAIT_MS = 30_000;
-/** How long a task waits for a registry's rate limit. Its replacement may then go to another node. */
+/**
+ * How long a task waits for a registry's rate limit to end before it is rejected. Its replacement may then go to
+ * another node.
+ */
 export const RATE_LIMIT_WAIT_MS = 900_000;
 
 /** Returns the earliest time at which a step may be retried. The delay starts at 0.5 s and doubles up to 30 s. */
@@ -151,7 +157,10 @@ export type TaskSituation = {
    * without the managers.
    */
   heldUntilMs?: UnixMs | undefined;
-  /** True for the standby task that performs its cron job's next run (standby-runs.ts). */
+  /**
+   * True if this is the standby task that should perform its cron job's next run while no manager is reachable
+   * (standby-runs.ts).
+   */
   isStandbyTurn?: boolean | undefined;
   /** The names of the engine networks that the container must be attached to. */
   wantedDockerNetworks: readonly string[];
@@ -181,7 +190,8 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   const record = currentRecord(task, situation.record);
   const { state } = record.status;
 
-  // The managers see a standby task as ready even after a run, so it must still report its shutdown.
+  // A cron job's standby task is reported to the managers as `ready` even after it has run and exited. When it is
+  // removed, it must therefore still report `shutdown`.
   const isRetired =
     record.again?.isStandby && task.desiredState === "remove" && state !== "shutdown";
   if (isTaskDead(state) && !isRetired) {
@@ -238,7 +248,10 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   }
 }
 
-/** Starts nothing and leaves the task's status unchanged until the next boot (host-shutdown.ts). */
+/**
+ * Decides a task's next step while the host shuts down. No container is started. A container that is stopped for the
+ * shutdown keeps its task's status until the next boot (host-shutdown.ts).
+ */
 function stepHostShutdown(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { container, hostShutdown } = situation;
   if (
@@ -253,20 +266,20 @@ function stepHostShutdown(task: Task, record: TaskRecord, situation: TaskSituati
   return reportStep(task, { ...record, isStoppedForHost: true });
 }
 
-/** Decides whether a task that has exited, or is prepared, is started without a manager. */
+/** Decides whether to start an exited or prepared task while no manager is reachable. */
 function stepIdle(task: AssignedTask, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { aloneFromMs, heldUntilMs = 0, nowMs, aheadMs = 0, container } = situation;
   if (aloneFromMs === undefined || situation.hostShutdown) return {};
   const fromMs = Math.max(aloneFromMs, heldUntilMs);
-  const again = planLocalRestart(task, record, {
+  const restart = planLocalRestart(task, record, {
     fromMs,
     nowMs,
     aheadMs,
     container,
     isStandbyTurn: situation.isStandbyTurn,
   });
-  if (!again) return {};
-  return "record" in again ? reportStep(task, again.record) : { wakeAtMs: again.atMs };
+  if (!restart) return {};
+  return "record" in restart ? reportStep(task, restart.record) : { wakeAtMs: restart.atMs };
 }
 
 /**
@@ -313,8 +326,8 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
     // The container may have run before it was removed, and a task must not run twice. Recreate it only if the last
     // engine operation shows that it never started.
     const neverRan = attempt?.step === "prepare" || attempt?.isContainerGone === true;
-    const again = neverRan ? stepMissing(task, record, situation) : undefined;
-    return again ?? fail(task, record, situation, goneText(task));
+    const retry = neverRan ? stepMissing(task, record, situation) : undefined;
+    return retry ?? fail(task, record, situation, noSuchContainerMessage(task));
   }
   switch (container.state) {
     case "created":
@@ -326,9 +339,10 @@ function stepStarting(task: Task, record: TaskRecord, situation: TaskSituation):
       return stepListening(task, record, situation, container);
     case "exited":
       if (isRestartPending(record, container)) return stepStart(task, record, situation, container);
-      // The container exited before it was seen running. If it has no health check, report `running` now and the exit
-      // in the next step. If it has one, it never became healthy, so report only the exit.
-      // The same holds for a container that a shutdown stopped, whose task must not get traffic.
+      // The container exited before it was seen running. Normally, report `running` now and the exit in the next step.
+      // Report only the exit in two cases:
+      // - The container has a health check, and so never became healthy.
+      // - A host or engine shutdown stopped the container, so its task must not get traffic.
       return container.health === undefined && interruptionOf(task, record, container) === undefined
         ? report(task, record, situation, { state: "running", message: "started" })
         : finish(task, record, situation, container);
@@ -354,7 +368,7 @@ function stepStart(
 }
 
 /** If a starting task is still not listening after this long, its error field lists the ports that are not open yet. */
-const SILENT_WAIT_MS = 5_000;
+const PORT_NOTICE_DELAY_MS = 5_000;
 
 function stepListening(
   task: Task,
@@ -370,9 +384,9 @@ function stepListening(
   // start listening.
   const waiting = { state: "starting", message, atMs, isAwaitingPorts: true } as const;
   if (!record.status.isAwaitingPorts) return report(task, record, situation, waiting);
-  const sayAtMs = atMs + SILENT_WAIT_MS;
+  const noticeAtMs = atMs + PORT_NOTICE_DELAY_MS;
   if (err !== record.warning) return { wakeAtMs: wait.untilMs };
-  if (nowMs < sayAtMs) return { wakeAtMs: Math.min(sayAtMs, wait.untilMs) };
+  if (nowMs < noticeAtMs) return { wakeAtMs: Math.min(noticeAtMs, wait.untilMs) };
   const ports = wait.ports.includes(ANY_PORT) ? "any port" : wait.ports.join(", ");
   return report(task, record, situation, { ...waiting, err: `not listening on ${ports} yet` });
 }
@@ -380,7 +394,7 @@ function stepListening(
 function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): StepDecision {
   const { container } = situation;
   if (!container || container.state === "created") {
-    return fail(task, record, situation, goneText(task));
+    return fail(task, record, situation, noSuchContainerMessage(task));
   }
   if (container.state === "exited") return finish(task, record, situation, container);
   if (record.isUnhealthy) return stop(situation, container);
@@ -397,8 +411,8 @@ function stepRunning(task: Task, record: TaskRecord, situation: TaskSituation): 
   // The task is still running, but its details have changed, for example after a manual container restart or because a
   // port has opened. Report them.
   const { hasExited: _, ...running } = status;
-  const kept = status.container?.pid === container.pid ? status : running;
-  return reportStep(task, { ...record, status: { ...kept, ...facts } });
+  const base = status.container?.pid === container.pid ? status : running;
+  return reportStep(task, { ...record, status: { ...base, ...facts } });
 }
 
 function finish(
@@ -425,14 +439,14 @@ function finish(
   return report(task, record, situation, {
     state: "failed",
     message: record.status.message,
-    // The cause comes first, because `docker service ps` shows only 30 characters of an error.
+    // Put "OOM killed" first, because `docker service ps` shows only 30 characters of an error.
     err: `OOM killed (${limitText(container.oomKill.limitBytes)}): ${err}`,
     isOomKilled: true,
     atMs,
   });
 }
 
-/** Returns the task's error if a shutdown of the host or the engine stopped its container. */
+/** Returns the task's error message if its container was stopped by a shutdown of the host or the engine. */
 function interruptionOf(
   task: Task,
   record: TaskRecord,
@@ -440,7 +454,7 @@ function interruptionOf(
 ): string | undefined {
   if (record.isStoppedForHost) return ENDED_WITH_HOST;
   if (startedAtMs <= (record.engineStoppedAtMs ?? -Infinity)) return ENDED_WITH_ENGINE;
-  // The agent did not see the host go down, so a job that exited with 0 may have finished before that.
+  // After an unexpected reboot, a job that exited with 0 may have finished before the host went down.
   const mayHaveFinished = task.jobIteration !== undefined && exitCode === 0;
   return record.hasEndedWithHost && !mayHaveFinished && !oomKill ? ENDED_WITH_HOST : undefined;
 }
@@ -468,7 +482,7 @@ function fail(
   });
 }
 
-function goneText(task: Task): string {
+function noSuchContainerMessage(task: Task): string {
   return `No such container: ${taskName(task)}`;
 }
 
@@ -513,9 +527,9 @@ function report(
   const { warning } = record;
   const { startedAgain } = record.status;
   const warned = warning === undefined || isTaskDead(next.state) ? {} : { err: warning };
-  const told = { ...(startedAgain ? { startedAgain } : {}), ...warned, ...next };
+  const fields = { ...(startedAgain ? { startedAgain } : {}), ...warned, ...next };
   const { nowMs, aheadMs = 0 } = situation;
-  const status = { ...facts, ...portFacts(task, record, situation), ...told };
+  const status = { ...facts, ...portFacts(task, record, situation), ...fields };
   return reportStep(task, {
     ...record,
     ...(isTaskDead(next.state) ? jobRunEnded(task, record, nowMs - aheadMs) : {}),

@@ -63,15 +63,15 @@ export type Lifecycle = LifecycleCore & { readonly deps: LifecycleDeps };
 export type LifecycleDeps = {
   files: NodeFiles;
   /**
-   * Feature levels (core/store/levels.ts): `max` is the highest level that this binary supports, and `of` reads the
-   * cluster's current level.
+   * `max` is the highest feature level that this binary supports, and `of` reads the cluster's current level. A feature
+   * level identifies the features that all managers support (core/store/levels.ts).
    */
   levels: { max: number; of(view: ClusterView): number };
   readCertificate(tls: TlsIdentity): { role: NodeRole; notAfterMs: UnixMs };
-  createCertificateRenewer(ports: CertificateDeps): CertificateRenewer;
+  createCertificateRenewer(deps: CertificateDeps): CertificateRenewer;
   sign: SignCertificate;
   /** Creates the controller for the keys that encrypt secrets. Absent in the test simulator, which encrypts nothing. */
-  createDataKeyController?(ports: Omit<DataKeyDeps, "vault">): DataKeyController;
+  createDataKeyController?(deps: Omit<DataKeyDeps, "vault">): DataKeyController;
   createPool(options: PoolOptions): RpcPool;
   /** Connects to a manager for the node's session. */
   connect(member: Member, addr: string): Promise<RpcConnection>;
@@ -83,9 +83,9 @@ export type LifecycleDeps = {
   onAssignments(message: AssignmentsMessage): void;
   startThreads(member: Member, options: ThreadsOptions): Promise<ManagerThreads>;
   /** Creates the manager's RPC handlers. */
-  serve(life: Lifecycle, member: Member, manager: Manager): ManagerRpc;
+  serve(lifecycle: Lifecycle, member: Member, manager: Manager): ManagerRpc;
   startServices(
-    life: Lifecycle,
+    lifecycle: Lifecycle,
     member: Member,
     parts: { manager: Manager; rpc: ManagerRpc },
   ): ManagerServices;
@@ -173,13 +173,9 @@ export function createLifecycleCore({
 /**
  * Writes the identity to node.json, then updates it in memory. Does nothing if the node has left the cluster meanwhile.
  */
-export function updateIdentity(
-  { now, deps: ports }: Lifecycle,
-  member: Member,
-  identity: Identity,
-): void {
+export function updateIdentity({ now, deps }: Lifecycle, member: Member, identity: Identity): void {
   if (now.state !== member) return;
-  ports.files.saveIdentity(identity);
+  deps.files.saveIdentity(identity);
   member.identity = identity;
 }
 
@@ -189,38 +185,42 @@ export function updateIdentity(
  * again after a restart.
  */
 export function updateIdentityBestEffort(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   identity: Identity,
 ): void {
-  if (life.now.state !== member) return;
+  if (lifecycle.now.state !== member) return;
   member.identity = identity;
   try {
-    life.deps.files.saveIdentity(identity);
+    lifecycle.deps.files.saveIdentity(identity);
   } catch (error) {
     if (!isSystemError(error)) throw error;
-    life.log.warn(
+    lifecycle.log.warn(
       { err: error.message },
       "Failed to save this node's cluster membership and addresses to node.json; will retry",
     );
-    const again = () => {
-      if (member.identity === identity) updateIdentityBestEffort(life, member, identity);
+    const retry = () => {
+      if (member.identity === identity) updateIdentityBestEffort(lifecycle, member, identity);
     };
-    setTimeout(again, SAVE_RETRY_MS).unref();
+    setTimeout(retry, SAVE_RETRY_MS).unref();
   }
 }
 const SAVE_RETRY_MS = 2_000;
 
 /** Stores the current manager addresses, which the node uses to reconnect. */
-export function storeManagers(life: Lifecycle, member: Member, managers: ManagerAddress[]): void {
+export function storeManagers(
+  lifecycle: Lifecycle,
+  member: Member,
+  managers: ManagerAddress[],
+): void {
   const { identity } = member;
   if (managers.length === 0 || isDeepStrictEqual(identity.managers, managers)) return;
-  updateIdentityBestEffort(life, member, { ...identity, managers });
+  updateIdentityBestEffort(lifecycle, member, { ...identity, managers });
 }
 
 /** Saves the leader's latest list of Raft members (`named`) in node.json. */
-export function storeRaftMembers(life: Lifecycle, member: Member, named: NamedManagers): void {
+export function storeRaftMembers(lifecycle: Lifecycle, member: Member, named: NamedManagers): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
-  updateIdentityBestEffort(life, member, { ...member.identity, named });
+  updateIdentityBestEffort(lifecycle, member, { ...member.identity, named });
   if (member.duty.type === "manager") member.duty.parts.manager.managersNamed();
 }

@@ -1,6 +1,6 @@
 /**
- * The steps that init, join and restore share when a node enters a cluster. Each of the three supplies its own extra
- * steps as a `Recipe`. Every step registers a rollback, so a failure leaves no running components or files behind.
+ * The steps that init, join and restore share when a node enters a cluster. Each of the three passes in its own extra
+ * steps. Every step registers a rollback, so a failure leaves no running components or files behind.
  *
  * If the agent crashes before node.json is written, the next start cleans up. If it crashes later, the next start
  * completes the remaining steps.
@@ -45,19 +45,19 @@ export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
  * @throws {ClusterError} if a step fails. All steps are rolled back first.
  */
 export async function enterCluster(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   recipe: Recipe,
 ): Promise<Member> {
-  life.now.isEntering = true;
+  lifecycle.now.isEntering = true;
   try {
-    await using made = new AsyncDisposableStack();
+    await using rollback = new AsyncDisposableStack();
     await host.options.bootstrap?.releasePort();
-    made.defer(() => forgetCluster(life, host));
+    rollback.defer(() => forgetCluster(lifecycle, host));
     const local = await host.startLocal();
-    made.defer(() => wipe(life, local));
+    rollback.defer(() => wipe(lifecycle, local));
     const { role, tls, nodeId, clusterId, managers } = await recipe.certify();
-    life.deps.files.saveCertificate(tls, role);
+    lifecycle.deps.files.saveCertificate(tls, role);
     const prepared = recipe.prepare?.();
     const { listen, advertise, dataPath } = recipe.addresses;
     const identity: Identity = {
@@ -69,17 +69,17 @@ export async function enterCluster(
       managers,
       ...prepared,
     };
-    life.deps.files.saveIdentity(identity);
-    const member = becomeMember(life, { identity, tls: host.clock.begin(tls), local });
-    made.defer(() => endMembership(life, member));
+    lifecycle.deps.files.saveIdentity(identity);
+    const member = becomeMember(lifecycle, { identity, tls: host.clock.begin(tls), local });
+    rollback.defer(() => endMembership(lifecycle, member));
     if (role === "manager") {
-      const { manager } = await startManaging(life, member, recipe.start ?? {});
+      const { manager } = await startManaging(lifecycle, member, recipe.start ?? {});
       await recipe.begin?.(member, manager);
     }
-    made.move();
+    rollback.move();
     return member;
   } finally {
-    life.now.isEntering = false;
+    lifecycle.now.isEntering = false;
   }
 }
 

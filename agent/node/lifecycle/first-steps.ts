@@ -25,18 +25,22 @@ export async function waitForLeadership(manager: Manager): Promise<void> {
 }
 
 /** Proposes the initial cluster objects, unless they already exist. */
-export async function finishInit(life: Lifecycle, member: Member, manager: Manager): Promise<void> {
+export async function finishInit(
+  lifecycle: Lifecycle,
+  member: Member,
+  manager: Manager,
+): Promise<void> {
   const { pendingInit } = member.identity;
   if (!pendingInit) return;
   await waitForLeadership(manager);
   if (!manager.readLocal((view) => view.cluster())) await manager.proposeRaw(pendingInit);
   const { pendingInit: _, ...identity } = member.identity;
-  updateIdentity(life, member, identity);
+  updateIdentity(lifecycle, member, identity);
 }
 
 /** Completes `--force-new-cluster` by demoting the other managers' nodes to workers. */
 export async function finishForce(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   manager: Manager,
 ): Promise<void> {
@@ -60,5 +64,5 @@ export async function finishForce(
     },
   ]);
   const { isForcePending: _, ...identity } = member.identity;
-  updateIdentity(life, member, identity);
+  updateIdentity(lifecycle, member, identity);
 }

@@ -23,17 +23,17 @@ import { type Identity, type ManagerComponents, type Member, otherManagers } fro
 /** Maximum number of evicted managers to remember; more than any cluster has. */
 const FORMER_MANAGERS_MAX = 100;
 /** Timeout for asking the other managers whether they have a leader. */
-const OTHERS_ASK_MS = 3_000;
+const PEER_QUERY_TIMEOUT_MS = 3_000;
 
 /** Forces a new cluster on a running manager, and returns its node ID. */
 export async function forceNewCluster(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   { manager }: ManagerComponents,
   request: InitRequest,
 ): Promise<NodeId> {
   const { members } = manager.status();
-  if (members.filter((one) => !one.isLearner).length > 1) {
+  if (members.filter((peer) => !peer.isLearner).length > 1) {
     let hasLeader = true;
     await manager.read(
       () => undefined,
@@ -49,13 +49,16 @@ export async function forceNewCluster(
     }
   }
   const { nodeId } = member.identity;
-  const former = members.map((one) => one.nodeId).filter((id) => id !== nodeId);
-  updateIdentity(life, member, forcedIdentity(member.identity, request, former));
+  const former = members.map((peer) => peer.nodeId).filter((id) => id !== nodeId);
+  updateIdentity(lifecycle, member, forcedIdentity(member.identity, request, former));
   await stopManaging(member);
-  const forced = await startManaging(life, member, forcedStart(member));
-  await finishForce(life, member, forced.manager);
-  stayInRaft(life, member);
-  life.log.warn({ former }, "Completed --force-new-cluster: this node is now the only manager");
+  const forced = await startManaging(lifecycle, member, forcedStart(member));
+  await finishForce(lifecycle, member, forced.manager);
+  stayInRaft(lifecycle, member);
+  lifecycle.log.warn(
+    { former },
+    "Completed --force-new-cluster: this node is now the only manager",
+  );
   return nodeId;
 }
 
@@ -64,18 +67,18 @@ export async function forceNewCluster(
  * part of the log, or else from state.db. Returns the node ID.
  */
 export async function forceDamaged(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   member: Member,
   request: InitRequest,
 ): Promise<NodeId> {
   const before = member.identity;
   const others = otherManagers(before);
-  const isAlive = await life.ask("cluster-status", {}, OTHERS_ASK_MS, others).then(
+  const hasQuorum = await lifecycle.ask("cluster-status", {}, PEER_QUERY_TIMEOUT_MS, others).then(
     ({ status }) => status.leaderId !== undefined,
     () => false,
   );
-  if (isAlive) {
+  if (hasQuorum) {
     throw new ClusterError(
       "failed-precondition",
       "Cannot force a new cluster: the other managers still have a leader and a quorum, and this manager is about to rebuild its Raft state from them. Wait for the rebuild, or stop the other managers first",
@@ -84,36 +87,36 @@ export async function forceDamaged(
   const former = others.map(({ nodeId }) => nodeId);
   const forced = forcedIdentity(before, request, former);
   restoreLog(host.dataDir);
-  updateIdentity(life, member, forced);
+  updateIdentity(lifecycle, member, forced);
   try {
-    const { manager } = await startDamaged(life, host, member);
-    await finishForce(life, member, manager);
+    const { manager } = await startDamaged(lifecycle, host, member);
+    await finishForce(lifecycle, member, manager);
   } catch (error) {
     await stopManaging(member);
-    updateIdentity(life, member, before);
-    life.deps.files.putLogAside();
-    rebuild(life, member);
+    updateIdentity(lifecycle, member, before);
+    lifecycle.deps.files.putLogAside();
+    rebuild(lifecycle, member);
     throw new ClusterError(
       "failed-precondition",
       `Cannot force a new cluster here: this manager's Raft log is corrupt, and its remaining data is unusable (${reasonOf(error)}). Force it on another manager, or run "docker swarm leave --force" and then "shoal restore" with a backup`,
       { cause: error },
     );
   }
-  stayInRaft(life, member);
-  life.log.warn(
+  stayInRaft(lifecycle, member);
+  lifecycle.log.warn(
     "Completed --force-new-cluster with the data that was still readable: this node is now the only manager",
   );
   return before.nodeId;
 }
 
 async function startDamaged(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   member: Member,
 ): Promise<ManagerComponents> {
-  const { log } = life;
+  const { log } = lifecycle;
   try {
-    return await startManaging(life, member, forcedStart(member));
+    return await startManaging(lifecycle, member, forcedStart(member));
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     const isUnusable = error.code === "failed-precondition" || error.details["isDamaged"] === true;
@@ -129,7 +132,7 @@ async function startDamaged(
       { index },
       "Recreated the Raft log from state.db, this manager's copy of the cluster state: changes that were not yet in that copy are lost",
     );
-    return startManaging(life, member, {});
+    return startManaging(lifecycle, member, {});
   }
 }
 

@@ -9,29 +9,40 @@ import type { Lifecycle } from "./context.ts";
 import { knownManagers } from "./member.ts";
 import { type Member, otherManagers } from "./state.ts";
 
-/** How long the leader may be unreachable, or may take to store a new phase. An election takes less time. */
+/**
+ * How long to wait for the leader to respond, or to record this node's new shutdown phase. This is longer than a leader
+ * election.
+ */
 const LEADER_TIMEOUT_MS = 5_000;
-/** The longest wait for tasks to leave the load balancers. It covers the drain time behind a polling proxy. */
+/**
+ * The longest wait for tasks to leave the load balancers. It leaves time for an external proxy that polls for changes.
+ */
 const DRAIN_WAIT_MS = 30_000;
-/** A leader of an earlier release reports no progress, so its withdrawal of the endpoints gets this long. */
+/**
+ * How long to wait after notifying a leader that runs an older release. Such a leader does not report when it has
+ * removed this node's tasks from the load balancers.
+ */
 const LEGACY_DRAIN_MS = 2_000;
-/** How long the only manager keeps running after its tasks have stopped, to start the replacements that waited. */
+/**
+ * How long a cluster's only manager keeps running after its own tasks have stopped. The delay lets it start the
+ * replacement tasks that were waiting for those tasks to stop.
+ */
 const HANDOVER_MS = 1_000;
 const POLL_MS = 200;
 
 type Outcome = "done" | "timeout" | "no-leader" | "old-leader";
 
-export async function shutDownTasks(life: Lifecycle): Promise<void> {
-  const { now, log } = life;
+export async function shutDownTasks(lifecycle: Lifecycle): Promise<void> {
+  const { now, log } = lifecycle;
   const { state } = now;
   if (state.type !== "member" && state.type !== "locked") return;
   log.info("The host is shutting down: taking this node's tasks out of service");
-  const outcome = state.type === "member" ? await withdrawTasks(life, state) : "no-leader";
-  const left = await state.local.stopTasks();
-  if (left.length === 0) log.info("Stopped this node's tasks for the host shutdown");
+  const outcome = state.type === "member" ? await withdrawTasks(lifecycle, state) : "no-leader";
+  const stillRunning = await state.local.stopTasks();
+  if (stillRunning.length === 0) log.info("Stopped this node's tasks for the host shutdown");
   else {
     log.warn(
-      { containers: left },
+      { containers: stillRunning },
       "Failed to stop all tasks before the host shuts down: systemd will kill the remaining containers",
     );
   }
@@ -39,23 +50,27 @@ export async function shutDownTasks(life: Lifecycle): Promise<void> {
   if (outcome === "timeout" && isOnlyManager) await Bun.sleep(HANDOVER_MS);
 }
 
-/** Runs both phases, and returns the outcome of the wait for replacements. */
-async function withdrawTasks(life: Lifecycle, member: Member): Promise<Outcome> {
-  const moved = await runPhase(life, member, "moving");
-  if (moved === "old-leader") {
-    // That leader withdraws the endpoints and replaces the tasks when it marks the node down.
+/**
+ * Waits for replacement tasks to start on other nodes, and then for this node's tasks to leave the load balancers.
+ * Returns the outcome of the first wait.
+ */
+async function withdrawTasks(lifecycle: Lifecycle, member: Member): Promise<Outcome> {
+  const outcome = await runPhase(lifecycle, member, "moving");
+  if (outcome === "old-leader") {
+    // A leader on an older release does not support graceful shutdown. Send it a shutdown notice instead. It then marks
+    // this node down, removes its tasks from the load balancers and replaces them.
     member.session?.close();
     const managers = otherManagers(member.identity);
     await sendShutdownNotice({
       pool: member.pool,
       managers,
       farewell: "shuts-down",
-      log: life.log,
+      log: lifecycle.log,
     });
     await Bun.sleep(LEGACY_DRAIN_MS);
-  } else if (moved === "no-leader") announce(member, "stopping");
-  else await runPhase(life, member, "stopping");
-  return moved;
+  } else if (outcome === "no-leader") announce(member, "stopping");
+  else await runPhase(lifecycle, member, "stopping");
+  return outcome;
 }
 
 function announce(member: Member, phase: ShutdownPhase): void {
@@ -63,16 +78,25 @@ function announce(member: Member, phase: ShutdownPhase): void {
   member.session?.descriptionChanged();
 }
 
-/** Reports the phase to the leader, and waits until the leader has finished it. */
-async function runPhase(life: Lifecycle, member: Member, phase: ShutdownPhase): Promise<Outcome> {
-  const { log } = life;
+/** Tells the leader that this node has entered the shutdown `phase`, and waits until the leader has done its part. */
+async function runPhase(
+  lifecycle: Lifecycle,
+  member: Member,
+  phase: ShutdownPhase,
+): Promise<Outcome> {
+  const { log } = lifecycle;
   const startedMs = performance.now();
-  let awaited = "";
+  let lastLoggedServices = "";
   announce(member, phase);
   for (;;) {
     let progress: ShutdownProgress;
     try {
-      progress = await life.ask("shutdown-progress", {}, LEADER_TIMEOUT_MS, knownManagers(member));
+      progress = await lifecycle.ask(
+        "shutdown-progress",
+        {},
+        LEADER_TIMEOUT_MS,
+        knownManagers(member),
+      );
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
       if (error.code === "not-implemented") return "old-leader";
@@ -90,8 +114,8 @@ async function runPhase(life: Lifecycle, member: Member, phase: ShutdownPhase): 
     else if (waitedMs >= (phase === "moving" ? progress.waitMs : DRAIN_WAIT_MS)) {
       log.warn({ services, waitedMs }, TIMED_OUT[phase]);
       return "timeout";
-    } else if (services.join() !== awaited) {
-      awaited = services.join();
+    } else if (services.join() !== lastLoggedServices) {
+      lastLoggedServices = services.join();
       log.info({ services }, WAITING[phase]);
     }
     await Bun.sleep(POLL_MS);

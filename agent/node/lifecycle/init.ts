@@ -29,33 +29,33 @@ import { type Member, managerOf } from "./state.ts";
  * @throws {ClusterError} for the reasons listed at `buildInitialCluster` and `enterCluster`.
  */
 export async function initCluster(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   request: InitRequest,
 ): Promise<NodeId> {
-  const { log, random } = life;
+  const { log, random } = lifecycle;
   const addresses = await withLocalDataPath(chooseAddresses(request), request);
   await checkEngineFirewall(host.options.engineSocket);
   const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
   const nowMs = Date.now();
-  const founded = await buildInitialCluster({ request, addresses, hostAddresses, nowMs, random });
-  const { nodeId, clusterId, tls } = founded;
+  const initial = await buildInitialCluster({ request, addresses, hostAddresses, nowMs, random });
+  const { nodeId, clusterId, tls } = initial;
   const addr = formatHostPort(addresses.advertise);
-  const member = await enterCluster(life, host, {
+  const member = await enterCluster(lifecycle, host, {
     addresses,
     certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
     prepare: () => {
       host.vault.make(Date.now());
-      return { pendingInit: sealInitialProposal(host.vault, founded.proposal) };
+      return { pendingInit: sealInitialProposal(host.vault, initial.proposal) };
     },
     start: { bootstrap: { addr } },
     begin: async (entered, manager) => {
-      await finishInit(life, entered, manager);
-      lockAtOnce(host, entered, manager);
+      await finishInit(lifecycle, entered, manager);
+      applyAutolock(host, entered, manager);
     },
   });
-  stayInRaft(life, member);
-  startMemberSession(life, member);
+  stayInRaft(lifecycle, member);
+  startMemberSession(lifecycle, member);
   log.info({ node: nodeId, cluster: clusterId }, "Cluster initialized");
   return nodeId;
 }
@@ -65,11 +65,11 @@ export async function initCluster(
  * @throws {ClusterError} for the reasons listed at `decodeBackup`, `restoreCluster` and `enterCluster`.
  */
 export async function restoreFromBackup(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   request: RestoreRequest,
 ): Promise<RestoreResult> {
-  const { log, random } = life;
+  const { log, random } = lifecycle;
   const { dataDir, vault, lock } = host;
   const addresses = await withLocalDataPath(chooseAddresses(request), request);
   const backup = decodeBackup(request.backup);
@@ -82,23 +82,23 @@ export async function restoreFromBackup(
   });
   const { nodeId, clusterId, tls, index } = restored;
   const addr = formatHostPort(addresses.advertise);
-  const member = await enterCluster(life, host, {
+  const member = await enterCluster(lifecycle, host, {
     addresses,
     certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
     prepare: () => {
       vault.learn(backup.dataKeys);
       if (vault.keys().length === 0) vault.make(Date.now());
-      life.deps.files.removeManagerState();
+      lifecycle.deps.files.removeManagerState();
       writeRestoredLog(join(dataDir, "raft"), addr, restored, loadStorageKey(dataDir, lock.files));
       return {};
     },
     begin: async (entered, manager) => {
       await waitForLeadership(manager);
-      lockAtOnce(host, entered, manager);
+      applyAutolock(host, entered, manager);
     },
   });
-  stayInRaft(life, member);
-  startMemberSession(life, member);
+  stayInRaft(lifecycle, member);
+  startMemberSession(lifecycle, member);
   log.warn(
     { node: nodeId, cluster: clusterId, index },
     "Cluster restored from a backup: this node is its only manager",
@@ -113,7 +113,7 @@ export async function restoreFromBackup(
 }
 
 /** Applies the cluster's autolock setting now, so that it is in effect when init or restore returns. */
-function lockAtOnce({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
+function applyAutolock({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
   const cluster = manager.readLocal((view) => view.cluster());
   if (cluster) lock.follow(unlockKeyOf(vault, cluster), () => reseal(member.tls));
 }

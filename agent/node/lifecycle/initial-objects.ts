@@ -27,7 +27,7 @@ const CERTIFICATE_LIFETIME_MIN_MS = 3_600_000;
  * The earliest plausible date, which is before shoal existed. If the host's clock shows an earlier date, the clock has
  * never been set.
  */
-const OLDEST_MS = Date.UTC(2025, 0, 1);
+const EARLIEST_PLAUSIBLE_MS = Date.UTC(2025, 0, 1);
 
 /**
  * The predefined node-local networks that services can attach to. Source: SwarmKit, label com.docker.swarm.predefined.
@@ -59,7 +59,7 @@ export async function buildInitialCluster(input: {
   random: Random;
 }): Promise<InitialCluster> {
   const { request, addresses, hostAddresses = [], nowMs, random } = input;
-  if (nowMs < OLDEST_MS) {
+  if (nowMs < EARLIEST_PLAUSIBLE_MS) {
     throw new ClusterError(
       "failed-precondition",
       `Cannot initialize a cluster: this host's clock shows ${new Date(nowMs).toISOString()}, so the cluster's CA certificate would already be expired. Set the clock first`,
@@ -195,22 +195,22 @@ export async function buildInitialCluster(input: {
  */
 function mergeSpec(request: InitRequest): ClusterSpec {
   const base = defaultClusterSpec();
-  const given = request.Spec ?? {};
-  const name = given.Name || base.Name;
+  const requested = request.Spec ?? {};
+  const name = requested.Name || base.Name;
   if (name !== "default")
     throw new ClusterError("invalid-argument", 'swarm spec must be named "default"');
   const spec: ClusterSpec = {
     ...base,
     Name: name,
-    Labels: given.Labels ?? base.Labels,
-    Orchestration: { ...base.Orchestration, ...given.Orchestration },
-    Raft: { ...base.Raft, ...withoutZeros(given.Raft) },
-    Dispatcher: { ...base.Dispatcher, ...withoutZeros(given.Dispatcher) },
-    CAConfig: { ...base.CAConfig, ...withoutZeros(given.CAConfig) },
-    TaskDefaults: { ...base.TaskDefaults, ...given.TaskDefaults },
+    Labels: requested.Labels ?? base.Labels,
+    Orchestration: { ...base.Orchestration, ...requested.Orchestration },
+    Raft: { ...base.Raft, ...withoutZeros(requested.Raft) },
+    Dispatcher: { ...base.Dispatcher, ...withoutZeros(requested.Dispatcher) },
+    CAConfig: { ...base.CAConfig, ...withoutZeros(requested.CAConfig) },
+    TaskDefaults: { ...base.TaskDefaults, ...requested.TaskDefaults },
     EncryptionConfig: {
       AutoLockManagers:
-        request.AutoLockManagers === true || given.EncryptionConfig?.AutoLockManagers === true,
+        request.AutoLockManagers === true || requested.EncryptionConfig?.AutoLockManagers === true,
     },
   };
   if (spec.CAConfig.NodeCertExpiry / 1e6 < CERTIFICATE_LIFETIME_MIN_MS) {
@@ -220,8 +220,8 @@ function mergeSpec(request: InitRequest): ClusterSpec {
 }
 
 /** Drops zero values, which the Docker CLI sends for flags that were not set. */
-function withoutZeros<T extends Record<string, unknown>>(given: T | undefined): Partial<T> {
-  const entries = Object.entries(given ?? {}).filter(
+function withoutZeros<T extends Record<string, unknown>>(fields: T | undefined): Partial<T> {
+  const entries = Object.entries(fields ?? {}).filter(
     ([, value]) => value !== 0 && value !== null && value !== undefined,
   );
   // The cast is safe, because the entries are a subset of T's.

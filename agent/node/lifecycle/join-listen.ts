@@ -19,8 +19,8 @@ export function joinListener(options: {
   explain(error: ClusterError): Promise<unknown>;
 }): Disposable & { handlers: RpcHandlers } {
   const { listen, advertise } = options.addresses;
-  const word = Buffer.from(options.random.bytes(16)).toString("hex");
-  let listener: { stop(isAtOnce: boolean): void } | undefined;
+  const token = Buffer.from(options.random.bytes(16)).toString("hex");
+  let listener: { stop(closeConnections: boolean): void } | undefined;
   return {
     handlers: {
       "join-listen": async (_params, { localAddress }) => {
@@ -28,15 +28,16 @@ export function joinListener(options: {
           listener ??= Bun.listen({
             hostname: listen.host,
             port: listen.port,
-            // Send the token on each connection. The leader sends nothing and closes the connection itself.
-            socket: { open: (socket) => void socket.write(word), data: () => undefined },
+            // Send the random token on each connection, so that the leader knows that it reached this host. The leader
+            // sends nothing and closes the connection itself.
+            socket: { open: (socket) => void socket.write(token), data: () => undefined },
           });
         } catch (error) {
           const text = `Cannot listen on ${formatHostPort(listen)}: ${describe(error)}`;
           throw await options.explain(new ClusterError("unavailable", text));
         }
         const dialsFrom = localAddress === undefined ? {} : { dialsFrom: localAddress };
-        return { addr: formatHostPort(advertise), word, ...dialsFrom };
+        return { addr: formatHostPort(advertise), word: token, ...dialsFrom };
       },
     },
     [Symbol.dispose]: () => listener?.stop(true),

@@ -33,7 +33,7 @@ import { managerOf } from "./state.ts";
 const JOIN_TIMEOUT_MS = 20_000;
 const RETRY_MS = 500;
 const RPC_TIMEOUT_MS = 5_000;
-const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
+const TRY_NEXT_MANAGER_CODES: ReadonlySet<ErrorCode> = new Set([
   "unavailable",
   "deadline",
   "busy",
@@ -46,22 +46,24 @@ const MAY_ASK_OTHERS: ReadonlySet<ErrorCode> = new Set([
  * background.
  */
 export async function joinCluster(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   request: JoinRequest,
 ): Promise<void> {
   if (request.RemoteAddrs.length === 0) {
     throw new ClusterError("invalid-argument", "at least 1 RemoteAddr is required to join");
   }
-  const onTheWay = request.AdvertiseAddr ? undefined : await addressTowards(request.RemoteAddrs);
-  const chosen = chooseAddresses(request, localInterfaces(), onTheWay);
+  const sourceAddress = request.AdvertiseAddr
+    ? undefined
+    : await addressTowards(request.RemoteAddrs);
+  const chosen = chooseAddresses(request, localInterfaces(), sourceAddress);
   const addresses = await withLocalDataPath(chosen, request);
   await checkEngineFirewall(host.options.engineSocket);
-  const member = await enterCluster(life, host, {
+  const member = await enterCluster(lifecycle, host, {
     addresses,
-    certify: () => certify(life, host, request, addresses),
+    certify: () => certify(lifecycle, host, request, addresses),
   });
-  const session = startMemberSession(life, member);
+  const session = startMemberSession(lifecycle, member);
   const parts = managerOf(member);
   try {
     try {
@@ -69,15 +71,15 @@ export async function joinCluster(
         await member.raft.join(parts, JOIN_TIMEOUT_MS, () => managerOf(member) === parts);
       }
     } finally {
-      stayInRaft(life, member);
+      stayInRaft(lifecycle, member);
     }
     await session.waitConnected(JOIN_TIMEOUT_MS);
   } catch (error) {
-    life.log.warn(
+    lifecycle.log.warn(
       { err: String(error) },
       "Joining the cluster timed out; the attempt continues in the background",
     );
-    const { trouble } = life.now;
+    const { trouble } = lifecycle.now;
     throw new ClusterError(
       "unavailable",
       `Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the "docker info" command to see the current swarm status of your node.${trouble === undefined ? "" : ` ${trouble}`}`,
@@ -85,7 +87,7 @@ export async function joinCluster(
     );
   }
   const { nodeId, clusterId } = member.identity;
-  life.log.info({ node: nodeId, cluster: clusterId }, "Joined the cluster");
+  lifecycle.log.info({ node: nodeId, cluster: clusterId }, "Joined the cluster");
 }
 
 /** Requests the certificate, retrying while the managers are busy with other joins or have no leader. */
@@ -103,11 +105,11 @@ async function certify(
   for (;;) {
     try {
       using listener = joinListener({ addresses, random, explain });
-      return await askInTurn(request, addresses.dataPath, listener.handlers);
+      return await requestFromAnyManager(request, addresses.dataPath, listener.handlers);
     } catch (error) {
-      const isPassing =
+      const isTransient =
         error instanceof ClusterError && ["busy", "not-leader"].includes(error.code);
-      if (!isPassing || Date.now() > deadlineMs) throw error;
+      if (!isTransient || Date.now() > deadlineMs) throw error;
       await Bun.sleep(RETRY_MS * (0.5 + random.next()));
     }
   }
@@ -117,7 +119,7 @@ async function certify(
  * Requests a certificate from each remote address in turn. Only the leader admits managers, so if a follower responds
  * with the leader's address, that address is tried too.
  */
-async function askInTurn(
+async function requestFromAnyManager(
   request: JoinRequest,
   dataPathAddr: string,
   handlers: RpcHandlers,
@@ -135,14 +137,14 @@ async function askInTurn(
         hostname: hostname(),
         dataPathAddr,
       };
-      const answer = await askForMembership(addr, params, handlers);
-      const { certificatePem, caCertificatePem, ...rest } = answer;
+      const response = await requestCertificate(addr, params, handlers);
+      const { certificatePem, caCertificatePem, ...rest } = response;
       const tls = { certificatePem, keyPem, caCertificatePem };
       checkNewCertificate(tls);
       return { ...rest, tls };
     } catch (error) {
       failure = error;
-      if (!(error instanceof ClusterError) || !MAY_ASK_OTHERS.has(error.code)) throw error;
+      if (!(error instanceof ClusterError) || !TRY_NEXT_MANAGER_CODES.has(error.code)) throw error;
       const leader = error.code === "not-leader" ? error.details["leader"] : undefined;
       if (leader) remotes.add((leader as ManagerAddress).addr);
     }
@@ -152,7 +154,7 @@ async function askInTurn(
 
 type Membership = RpcMethods["issue-certificate"];
 
-async function askForMembership(
+async function requestCertificate(
   addr: string,
   params: Membership["params"],
   handlers: RpcHandlers,

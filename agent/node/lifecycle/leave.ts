@@ -11,7 +11,7 @@ import { endMembership } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import { type ManagerComponents, managerOf, type Member, otherManagers } from "./state.ts";
 
-const TELL_TIMEOUT_MS = 5_000;
+const NOTIFY_TIMEOUT_MS = 5_000;
 
 /**
  * Leaves the cluster. `clusterStatus` fetches the Raft status from the leader.
@@ -19,11 +19,11 @@ const TELL_TIMEOUT_MS = 5_000;
  * the risk, and nothing is changed.
  */
 export async function leaveCluster(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   host: NodeHost,
   { force, clusterStatus }: { force: boolean; clusterStatus(): Promise<RaftStatus> },
 ): Promise<void> {
-  const { state } = life.now;
+  const { state } = lifecycle.now;
   if (state.type === "out") {
     throw new ClusterError("unavailable", "This node is not part of a swarm");
   }
@@ -34,30 +34,30 @@ export async function leaveCluster(
     throw new ClusterError("unavailable", managerLeaveWarning(status, state.identity.nodeId));
   }
   // A locked node cannot authenticate, so it does not notify the managers.
-  if (state.type === "member") await notifyManagers(life, state, parts, force);
+  if (state.type === "member") await notifyManagers(lifecycle, state, parts, force);
   // Deleting node.json makes the leave final. If the agent crashes after this line, its next start finishes the
   // cleanup.
   rmSync(join(host.dataDir, "node.json"), { force: true });
-  if (state.type === "member") await endMembership(life, state);
-  if (state.type !== "idle") await wipe(life, state.local);
-  forgetCluster(life, host);
-  life.log.info("Left the cluster");
+  if (state.type === "member") await endMembership(lifecycle, state);
+  if (state.type !== "idle") await wipe(lifecycle, state.local);
+  forgetCluster(lifecycle, host);
+  lifecycle.log.info("Left the cluster");
 }
 
 async function notifyManagers(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   { identity }: Member,
   parts: ManagerComponents | undefined,
   force: boolean,
 ): Promise<void> {
   const status = parts?.manager.status();
-  if (status && status.members.filter((one) => !one.isLearner).length <= 1) return;
+  if (status && status.members.filter((peer) => !peer.isLearner).length <= 1) return;
   try {
     if (status?.isLeader) await parts?.manager.transferLeadership();
-    await life.ask("node-leave", { force }, TELL_TIMEOUT_MS, otherManagers(identity));
+    await lifecycle.ask("node-leave", { force }, NOTIFY_TIMEOUT_MS, otherManagers(identity));
   } catch (error) {
     // Leave anyway; the managers will mark the node down.
-    life.log.warn(
+    lifecycle.log.warn(
       { err: String(error) },
       "Failed to notify the managers that this node is leaving",
     );
@@ -67,13 +67,13 @@ async function notifyManagers(
 /** Builds Docker's warning for a manager that leaves without `--force`. Source: moby daemon/cluster, Leave. */
 function managerLeaveWarning({ members }: RaftStatus, nodeId: string): string {
   let text = "You are attempting to leave the swarm on a node that is participating as a manager. ";
-  const voters = members.filter((one) => !one.isLearner);
+  const voters = members.filter((peer) => !peer.isLearner);
   if (voters.length <= 1) {
     text +=
       "Removing the last manager erases all current state of the swarm. Use `--force` to ignore this message. ";
     return text;
   }
-  const reachable = voters.filter((one) => one.nodeId === nodeId || one.isReachable).length;
+  const reachable = voters.filter((peer) => peer.nodeId === nodeId || peer.isReachable).length;
   if (reachable - 1 < majority(voters.length - 1)) {
     text += `Removing this node leaves ${reachable - 1} managers out of ${voters.length}. Without a Raft quorum your swarm will be inaccessible. `;
   }

@@ -11,7 +11,7 @@ import type { LocalNode } from "./node-api.ts";
 import type { Member } from "./state.ts";
 import { localNode } from "./status.ts";
 
-const ASK_TIMEOUT_MS = 2_000;
+const QUERY_TIMEOUT_MS = 2_000;
 const LAST_BACKUP = "state/last-backup";
 
 /** A manager's status, or the reason (`problem`) why it sent none. */
@@ -67,18 +67,18 @@ export function managerStatus(
 export function collectManagerReports(
   { pool, identity }: Pick<Member, "pool" | "identity">,
   members: RaftStatus["members"],
-  own: ManagerStatus,
+  ownStatus: ManagerStatus,
 ): Promise<ManagerReport[]> {
-  const ask = async ({
+  const query = async ({
     nodeId,
     addr,
   }: {
     nodeId: string;
     addr: string;
   }): Promise<ManagerReport> => {
-    if (nodeId === identity.nodeId) return { nodeId, status: own };
+    if (nodeId === identity.nodeId) return { nodeId, status: ownStatus };
     try {
-      const limits = { timeoutMs: ASK_TIMEOUT_MS };
+      const limits = { timeoutMs: QUERY_TIMEOUT_MS };
       return { nodeId, status: await pool.request(nodeId, addr, "manager-status", {}, limits) };
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -91,5 +91,5 @@ export function collectManagerReports(
       };
     }
   };
-  return Promise.all(members.map(ask));
+  return Promise.all(members.map(query));
 }

@@ -35,38 +35,41 @@ import { managerOf, type ManagerComponents, type Member, otherManagers } from ".
  * @throws {ClusterError} if a component fails to start. The other components are stopped first.
  */
 export async function startManaging(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   start: ManagerStart,
 ): Promise<ManagerComponents> {
-  const { deps: ports, log } = life;
+  const { deps, log } = lifecycle;
   const { nodeId } = member.identity;
   await using started = new AsyncDisposableStack();
-  const threads = await ports.startThreads(member, { ...start, ...threadOptions(life, member) });
+  const threads = await deps.startThreads(member, {
+    ...start,
+    ...threadOptions(lifecycle, member),
+  });
   started.defer(threads.stop);
   const { manager } = threads;
-  const rpc = ports.serve(life, member, manager);
+  const rpc = deps.serve(lifecycle, member, manager);
   const relays = relaysOf(manager, rpc, {
     ownId: nodeId,
-    connect: (addr) => ports.connect(member, addr),
+    connect: (addr) => deps.connect(member, addr),
     serving: () => serving,
   });
   started.defer(relays.stop);
   const departures = watchDepartures({
-    end: (isMeant, reason) => {
-      managerOf(member)?.server.end(isMeant, reason);
-      relays.end(isMeant, reason);
+    end: (shouldClose, reason) => {
+      managerOf(member)?.server.end(shouldClose, reason);
+      relays.end(shouldClose, reason);
     },
     sessionOf: (id) => rpc.sessionOf(id),
     find: (id) => manager.read((view) => view.node(id)),
   });
-  const beside = ports.startServices(life, member, { manager, rpc });
-  started.defer(beside.stop);
-  const streams = streamsOver(life, member, { manager, rpc });
+  const services = deps.startServices(lifecycle, member, { manager, rpc });
+  started.defer(services.stop);
+  const streams = createNodeStreams(lifecycle, member, { manager, rpc });
   const serving: ListenOptions = {
     handlers: relays.handlers({
       ...rpc.handlers,
-      ...beside.handlers,
+      ...services.handlers,
       ...streamHandlers(async (request, connection) => {
         rpc.admitManager(connection);
         return forwardToNode(rpc.sessionOf, request);
@@ -83,9 +86,9 @@ export async function startManaging(
         level: managerOf(member)?.level ?? FIRST_LEVEL,
         wasRemoved: departures.wasRemoved(peer.nodeId ?? ""),
       }),
-    onConnection: (connection) => beside.logs.serve(connection),
+    onConnection: (connection) => services.logs.serve(connection),
   };
-  const server = await ports.listen(member, serving);
+  const server = await deps.listen(member, serving);
   started.defer(async () => {
     await server.close();
   });
@@ -100,15 +103,15 @@ export async function startManaging(
     relays,
     roles,
     disk: threads.disk,
-    services: beside,
+    services,
     streams,
     level: FIRST_LEVEL,
     stop: () => running.disposeAsync(),
   };
   member.duty = { type: "manager", parts };
   seed(parts);
-  clusterChanged(life, member, parts);
-  statusChanged(life, member, parts, manager.status());
+  clusterChanged(lifecycle, member, parts);
+  statusChanged(lifecycle, member, parts, manager.status());
   return parts;
 }
 
@@ -116,7 +119,7 @@ export async function startManaging(
  * Creates the service that opens byte streams to other nodes. A request goes through the leader, which tells the target
  * node to connect back to this manager.
  */
-function streamsOver(
+function createNodeStreams(
   { random }: Lifecycle,
   member: Member,
   { manager, rpc }: Pick<ManagerComponents, "manager" | "rpc">,
@@ -158,28 +161,28 @@ export function stayInRaft({ now }: Lifecycle, member: Member): void {
   member.raft.keep(parts, () => managerOf(member) === parts && !now.isStopping).catch(crash);
 }
 
-function threadOptions(life: Lifecycle, member: Member): ThreadsOptions {
+function threadOptions(lifecycle: Lifecycle, member: Member): ThreadsOptions {
   const { pool } = member;
-  /** Runs `act` only if all manager components have started. */
-  const tell = (act: (parts: ManagerComponents) => void) => {
+  /** Runs `handle` only if all manager components have started. */
+  const ifStarted = (handle: (parts: ManagerComponents) => void) => {
     const parts = managerOf(member);
-    if (parts) act(parts);
+    if (parts) handle(parts);
   };
   return {
     nodeId: member.identity.nodeId,
-    random: life.random,
+    random: lifecycle.random,
     sendRaft: (to, addr, data) => pool.note(to, addr, "raft", { data }),
     isEvicted: (id) => member.identity.formerManagers?.includes(id) === true,
     lastKnownAddr: (id) => member.identity.managers.find((m) => m.nodeId === id)?.addr,
     namedManagers: () => namedManagers(member),
-    onUnknownPeer: (id) => tell(({ departures }) => departures.verifyManager(id)),
+    onUnknownPeer: (id) => ifStarted(({ departures }) => departures.verifyManager(id)),
     forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
       await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });
     },
-    onStateOutput: (output) => tell((parts) => stateChanged(life, member, parts, output)),
-    onStatus: (status) => tell((parts) => statusChanged(life, member, parts, status)),
+    onStateOutput: (output) => ifStarted((parts) => stateChanged(lifecycle, member, parts, output)),
+    onStatus: (status) => ifStarted((parts) => statusChanged(lifecycle, member, parts, status)),
     onRemoved: () =>
-      life.log.warn(
+      lifecycle.log.warn(
         "This node is no longer a Raft member: it was removed from the cluster's managers",
       ),
   };
@@ -194,18 +197,18 @@ function namedManagers({ identity }: Member): NamedManagers {
   return identity.named ?? { nodeIds: nodeIds(), asOf: 0 };
 }
 
-function seed({ manager, departures, services: beside }: ManagerComponents): void {
+function seed({ manager, departures, services }: ManagerComponents): void {
   departures.seed(manager.readLocal((view) => view.nodes()));
-  beside.seed();
+  services.seed();
 }
 
 function stateChanged(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   parts: ManagerComponents,
   output: StateOutput,
 ): void {
-  const { rpc, departures, relays, services: beside, roles } = parts;
+  const { rpc, departures, relays, services, roles } = parts;
   departures.take(output);
   rpc.onStateOutput(output);
   const changed = (table: string) =>
@@ -215,13 +218,13 @@ function stateChanged(
     roles.wake();
     relays.nodesChanged();
   }
-  if (changed("cluster")) clusterChanged(life, member, parts);
-  beside.take(output);
+  if (changed("cluster")) clusterChanged(lifecycle, member, parts);
+  services.take(output);
   if (output.type === "restored") seed(parts);
 }
 
-function clusterChanged(life: Lifecycle, member: Member, parts: ManagerComponents): void {
-  followLevel(life, member, parts);
+function clusterChanged(lifecycle: Lifecycle, member: Member, parts: ManagerComponents): void {
+  applyFeatureLevel(lifecycle, member, parts);
   parts.services.clusterChanged();
   member.raft.wake();
 }
@@ -230,12 +233,12 @@ function clusterChanged(life: Lifecycle, member: Member, parts: ManagerComponent
  * Handles a change of the cluster's feature level, and disconnects managers whose version does not support the new
  * level.
  */
-function followLevel(
-  { deps: ports, log }: Lifecycle,
+function applyFeatureLevel(
+  { deps, log }: Lifecycle,
   { pool }: Member,
   parts: ManagerComponents,
 ): void {
-  const level = parts.manager.readLocal(ports.levels.of);
+  const level = parts.manager.readLocal(deps.levels.of);
   if (level === parts.level) return;
   parts.level = level;
   log.info(
@@ -249,18 +252,17 @@ function followLevel(
 }
 
 function statusChanged(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   parts: ManagerComponents,
   status: RaftStatus,
 ): void {
   // Only the leader saves its Raft members as the list of known managers. A follower's Raft configuration may be
-  // outdated and lack a newer manager. Saving it would drop that manager's address, although that manager may be the
-  // leader.
+  // outdated. Saving it could drop the address of a newer manager, which may even be the leader.
   if (status.isLeader) {
-    const voters = status.members.filter((one) => !one.isLearner);
+    const voters = status.members.filter((peer) => !peer.isLearner);
     storeManagers(
-      life,
+      lifecycle,
       member,
       voters.map(({ nodeId, addr }) => ({ nodeId, addr })),
     );
@@ -268,7 +270,7 @@ function statusChanged(
   parts.roles.wake();
   parts.relays.leaderChanged();
   parts.services.statusChanged(status);
-  const leader = status.members.find((one) => one.nodeId === status.leaderId);
+  const leader = status.members.find((peer) => peer.nodeId === status.leaderId);
   const { nodeId, advertiseAddr } = member.identity;
   if (!leader) return;
   if (leader.nodeId !== nodeId)

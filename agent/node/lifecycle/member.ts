@@ -24,37 +24,37 @@ const IDLE_MS = 5_000;
  * the session are started later.
  */
 export function becomeMember(
-  life: Lifecycle,
-  given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
+  lifecycle: Lifecycle,
+  initial: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Member {
-  const { now, deps: ports, log, random } = life;
-  const pool = ports.createPool({
+  const { now, deps, log, random } = lifecycle;
+  const pool = deps.createPool({
     tls: () => member.tls,
     minLevel: () => managerOf(member)?.level ?? FIRST_LEVEL,
     idleMs: () => (managerOf(member) ? undefined : IDLE_MS),
     log: (message) => log.debug(message),
     onUnreachable: (nodeId) => managerOf(member)?.manager.reportUnreachable(nodeId),
   });
-  const { nodeId } = given.identity;
+  const { nodeId } = initial.identity;
   const others = () => otherManagers(member.identity);
-  const keys = ports.createDataKeyController?.({ nodeId, otherManagers: others, pool, log });
+  const keys = deps.createDataKeyController?.({ nodeId, otherManagers: others, pool, log });
   const member: Member = {
-    ...given,
+    ...initial,
     type: "member",
     pool,
-    certificates: ports.createCertificateRenewer({
+    certificates: deps.createCertificateRenewer({
       tls: () => (now.isStopping || now.state !== member ? undefined : member.tls),
-      ask: (params) => askForCertificate(life, member, params),
-      use: (next, role) => useCertificate(life, member, next, role),
+      ask: (params) => askForCertificate(lifecycle, member, params),
+      use: (next, role) => useCertificate(lifecycle, member, next, role),
       onChanged: () => member.session?.descriptionChanged(),
-      exclusive: life.exclusive,
+      exclusive: lifecycle.exclusive,
       log,
       random,
     }),
     raft: createRaftMember({
       me: () => member.identity,
       otherManagers: others,
-      ask: life.ask,
+      ask: lifecycle.ask,
       ...(keys ? { keys } : {}),
       log,
     }),
@@ -80,13 +80,13 @@ export async function endMembership({ now }: Lifecycle, member: Member): Promise
  * Opens the node's session with the leader and schedules certificate renewal. This is the last step whenever the node
  * starts or enters a cluster.
  */
-export function startMemberSession(life: Lifecycle, member: Member): Session {
-  const { deps: ports, random } = life;
+export function startMemberSession(lifecycle: Lifecycle, member: Member): Session {
+  const { deps, random } = lifecycle;
   const session = startSession({
     managers: () => knownManagers(member),
-    connect: (addr) => ports.connect(member, addr),
+    connect: (addr) => deps.connect(member, addr),
     description: async () => ({
-      ...(await ports.describe(member)),
+      ...(await deps.describe(member)),
       ...(member.shutdown ? { shutdown: member.shutdown } : {}),
     }),
     get dataPathAddr() {
@@ -95,17 +95,17 @@ export function startMemberSession(life: Lifecycle, member: Member): Session {
     get advertiseAddr() {
       return member.identity.advertiseAddr;
     },
-    onAssignments: (message, applied) => takeAssignments(life, member, message, applied),
-    onManagers: (managers) => storeManagers(life, member, managers),
-    onNamed: (named) => storeRaftMembers(life, member, named),
+    onAssignments: (message, applied) => applyAssignments(lifecycle, member, message, applied),
+    onManagers: (managers) => storeManagers(lifecycle, member, managers),
+    onNamed: (named) => storeRaftMembers(lifecycle, member, named),
     get mayBeRelayed() {
       return !managerOf(member);
     },
     onLevel: (level) => {
-      if (level > ports.levels.max) managerOf(member)?.manager.withdraw(outdated(level));
+      if (level > deps.levels.max) managerOf(member)?.manager.withdraw(outdated(level));
     },
     onState: (state, reason, isRejected) =>
-      sessionChanged(life, member, { state, reason, isRejected }),
+      sessionChanged(lifecycle, member, { state, reason, isRejected }),
     random,
   });
   member.session = session;
@@ -113,8 +113,13 @@ export function startMemberSession(life: Lifecycle, member: Member): Session {
   return session;
 }
 
-function useCertificate(life: Lifecycle, member: Member, next: TlsIdentity, role: NodeRole): void {
-  life.deps.files.saveCertificate(next, role);
+function useCertificate(
+  lifecycle: Lifecycle,
+  member: Member,
+  next: TlsIdentity,
+  role: NodeRole,
+): void {
+  lifecycle.deps.files.saveCertificate(next, role);
   useTls(member, withClock(next, member.tls.clock));
   // Close pooled connections, because each keeps the role from the certificate that it was opened with.
   member.pool.reset();
@@ -144,25 +149,25 @@ export function knownManagers(member: Member): ManagerAddress[] {
   return [...otherManagers(identity), { nodeId: identity.nodeId, addr: identity.advertiseAddr }];
 }
 
-function takeAssignments(
-  life: Lifecycle,
+function applyAssignments(
+  lifecycle: Lifecycle,
   member: Member,
   message: AssignmentsMessage,
   applied: () => void,
 ): void {
-  if (life.now.state !== member) return;
+  if (lifecycle.now.state !== member) return;
   member.local.assign(message, applied);
-  life.deps.onAssignments(message);
+  lifecycle.deps.onAssignments(message);
   for (const { kind, body } of message.put) {
     if (kind !== "settings") continue;
-    storeManagers(life, member, body.managers);
-    followRole(life, member, body.role);
+    storeManagers(lifecycle, member, body.managers);
+    followRole(lifecycle, member, body.role);
     member.certificates.followCa(body);
   }
 }
 
 function sessionChanged(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   {
     state,
@@ -170,12 +175,12 @@ function sessionChanged(
     isRejected,
   }: { state: SessionState; reason: string | undefined; isRejected: boolean },
 ): void {
-  const { now, log } = life;
+  const { now, log } = lifecycle;
   log.info({ state, reason }, "Session");
   if (now.state !== member) return;
   if (state === "connected") {
     now.trouble = undefined;
-    markAddressReported(life, member);
+    markAddressReported(lifecycle, member);
     member.local.reportAll();
   } else if (isRejected) {
     // The managers are reachable but reject this node. Report the reason and keep the containers running, but do not

@@ -147,10 +147,10 @@ export type ApiDeps = {
    */
   keepsNetworkOf(id: string): Promise<boolean>;
   /**
-   * Call after trying to create a container with the network attachment `id`. If `isMade` is false, the attachment's
-   * address is released.
+   * Call after trying to create a container with the network attachment `id`. If the container was not created, the
+   * attachment's address is released.
    */
-  attached(id: string, isMade: boolean): void;
+  attached(id: string, wasCreated: boolean): void;
   /** Updates the DNS thread after a standalone container was created, connected or disconnected. Never rejects. */
   refreshContainerDns(isAttached: boolean): Promise<void>;
   /** The resolv.conf files of standalone containers. A file is deleted once no container mounts it. */
@@ -183,7 +183,7 @@ export type ApiDeps = {
    * @throws {ClusterError} with code `unavailable` or `deadline` if the leader cannot be reached, or
    * `failed-precondition` if the leader's version is too old.
    */
-  use(wish: RpcMethods["use"]["params"]): Promise<NodeUsage[]>;
+  use(request: RpcMethods["use"]["params"]): Promise<NodeUsage[]>;
   /**
    * Returns an unencrypted backup file.
    * @throws {ClusterError} in the same cases as `read`.

@@ -98,7 +98,10 @@ export type NodeHost = {
    * whole state has been replaced.
    */
   readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
-  /** Starts the reconciler, mesh and DNS threads. @throws {ClusterError} see `startLocalComponents`. */
+  /**
+   * Starts the reconciler, mesh and DNS threads.
+   * @throws {ClusterError} if `startLocalComponents` fails.
+   */
   startLocal(): Promise<LocalComponents>;
 };
 

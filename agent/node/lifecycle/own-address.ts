@@ -33,10 +33,10 @@ export function withAddress(
   advertiseAddr: string,
   interfaces: Interfaces = localInterfaces(),
 ): Identity {
-  const was = parseHostPort(identity.advertiseAddr, "AdvertiseAddr", DEFAULT_RPC_PORT);
+  const oldAddress = parseHostPort(identity.advertiseAddr, "AdvertiseAddr", DEFAULT_RPC_PORT);
   const listen = parseHostPort(identity.listenAddr, "ListenAddr", DEFAULT_RPC_PORT);
   const { advertise } = chooseAddresses(
-    { ListenAddr: `0.0.0.0:${was.port}`, AdvertiseAddr: advertiseAddr },
+    { ListenAddr: `0.0.0.0:${oldAddress.port}`, AdvertiseAddr: advertiseAddr },
     interfaces,
   );
   const addr = formatHostPort(advertise);
@@ -44,8 +44,8 @@ export function withAddress(
   const managers = identity.managers.map((manager) =>
     manager.nodeId === identity.nodeId ? { ...manager, addr } : manager,
   );
-  const own = Object.values(interfaces).flat();
-  if (own.includes(was.host) && !own.includes(advertise.host)) {
+  const hostAddresses = Object.values(interfaces).flat();
+  if (hostAddresses.includes(oldAddress.host) && !hostAddresses.includes(advertise.host)) {
     return { ...identity, advertiseAddr: addr, managers };
   }
   // Drop the stored network interface name, so that it is detected again for the new address.
@@ -54,8 +54,9 @@ export function withAddress(
     ...rest,
     advertiseAddr: addr,
     // If the node was listening on the old advertised address, listen on the new one.
-    listenAddr: listen.host === was.host ? addr : identity.listenAddr,
-    dataPathAddr: identity.dataPathAddr === was.host ? advertise.host : identity.dataPathAddr,
+    listenAddr: listen.host === oldAddress.host ? addr : identity.listenAddr,
+    dataPathAddr:
+      identity.dataPathAddr === oldAddress.host ? advertise.host : identity.dataPathAddr,
     managers,
   };
 }
@@ -65,72 +66,82 @@ export function withAddress(
  * address is kept if it never belonged to a local interface, such as the public address of a NAT gateway.
  */
 export function withCurrentAddress(identity: Identity, interfaces: Interfaces): Identity {
-  const { dataPathAddr: was, dataPathDevice: device } = identity;
+  const { dataPathAddr: oldAddress, dataPathDevice: device } = identity;
   if (device === undefined) {
-    const found = Object.keys(interfaces).find((name) => interfaces[name]?.includes(was));
-    return found === undefined ? identity : { ...identity, dataPathDevice: found };
+    const deviceName = Object.keys(interfaces).find((name) =>
+      interfaces[name]?.includes(oldAddress),
+    );
+    return deviceName === undefined ? identity : { ...identity, dataPathDevice: deviceName };
   }
   const all = Object.values(interfaces).flat();
   // If the configured interface has no address, wait, because it may be about to get one. Switch to another interface
   // only if the whole host has exactly one address.
-  const candidates = interfaces[device] ?? (all.length === 1 || all.includes(was) ? all : []);
-  const now = candidates.includes(was) ? was : candidates[0];
-  if (now === undefined || now === was) return identity;
-  const moved = (addr: string) => {
+  const candidates =
+    interfaces[device] ?? (all.length === 1 || all.includes(oldAddress) ? all : []);
+  const newAddress = candidates.includes(oldAddress) ? oldAddress : candidates[0];
+  if (newAddress === undefined || newAddress === oldAddress) return identity;
+  const replaceHost = (addr: string) => {
     const { host, port } = parseHostPort(addr, "address", DEFAULT_RPC_PORT);
-    return host === was ? formatHostPort({ host: now, port }) : addr;
+    return host === oldAddress ? formatHostPort({ host: newAddress, port }) : addr;
   };
   return {
     ...identity,
-    advertiseAddr: moved(identity.advertiseAddr),
-    listenAddr: moved(identity.listenAddr),
-    dataPathAddr: now,
+    advertiseAddr: replaceHost(identity.advertiseAddr),
+    listenAddr: replaceHost(identity.listenAddr),
+    dataPathAddr: newAddress,
     hasMoved: true,
   };
 }
 
 /** Polls a worker's IP address, and reports a change to the local mesh thread, to other nodes and to the managers. */
 export function followAddress(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   read: () => Interfaces = localInterfaces,
   periodMs = POLL_PERIOD_MS,
 ) {
-  let told: { member: Member; dataPathAddr: string } | undefined;
+  let lastReported: { member: Member; dataPathAddr: string } | undefined;
   /**
    * The address found at the previous poll. A new address is accepted only after two polls in a row, because an
    * interface briefly loses its address while the network restarts.
    */
-  let seen: string | undefined;
-  const look = () => {
-    const { state, isStopping } = life.now;
+  let previousAddress: string | undefined;
+  const poll = () => {
+    const { state, isStopping } = lifecycle.now;
     if (isStopping || state.type !== "member" || state.duty.type !== "worker") return;
-    const was = state.identity;
+    const stored = state.identity;
     const interfaces = orNothing(read);
     if (!interfaces) return;
-    const found = withCurrentAddress(was, interfaces);
-    const isSteady = found.dataPathAddr === was.dataPathAddr || found.dataPathAddr === seen;
-    seen = found.dataPathAddr;
-    const identity = isSteady ? found : was;
+    const detected = withCurrentAddress(stored, interfaces);
+    const isStable =
+      detected.dataPathAddr === stored.dataPathAddr || detected.dataPathAddr === previousAddress;
+    previousAddress = detected.dataPathAddr;
+    const identity = isStable ? detected : stored;
     const { dataPathAddr, hasMoved } = identity;
-    if (identity !== was) updateIdentityBestEffort(life, state, identity);
-    if (dataPathAddr !== was.dataPathAddr) {
-      life.log.warn({ was: was.dataPathAddr, is: dataPathAddr }, "This host's address has changed");
+    if (identity !== stored) updateIdentityBestEffort(lifecycle, state, identity);
+    if (dataPathAddr !== stored.dataPathAddr) {
+      lifecycle.log.warn(
+        { was: stored.dataPathAddr, is: dataPathAddr },
+        "This host's address has changed",
+      );
     }
     // Report each address change only once per agent process. A restarted agent reports it again, because the overlay
-    // networking thread may still have the old address.
-    if (!hasMoved || (told?.member === state && told.dataPathAddr === dataPathAddr)) return;
-    told = { member: state, dataPathAddr };
+    // network may still be configured with the old address.
+    if (!hasMoved || (lastReported?.member === state && lastReported.dataPathAddr === dataPathAddr))
+      return;
+    lastReported = { member: state, dataPathAddr };
     state.local.moved({ nodeId: identity.nodeId, dataPathAddr });
     state.session?.descriptionChanged();
   };
-  const timer = setInterval(look, periodMs);
+  const timer = setInterval(poll, periodMs);
   return { stop: () => clearInterval(timer) };
 }
 
 /**
- * Wraps `connect` for a manager's connections to itself. A host often cannot reach its own mapped public address,
+ * Wraps `connect` so that a manager can always connect to itself. A host often cannot reach its own public address,
  * because its router lacks hairpin NAT or a security group blocks it. The manager then switches to its local address.
- * It tries the public address first, because nodes on 0.2.0 choose their paths by the source address of its session.
+ *
+ * The public address is tried first, because nodes on version 0.2.0 route to this manager based on the source address
+ * of its session.
  */
 export function withLocalFallback<Options extends { addr: string }, Connection>(
   connect: (options: Options) => Promise<Connection>,
@@ -138,10 +149,10 @@ export function withLocalFallback<Options extends { addr: string }, Connection>(
 ): (options: Options) => Promise<Connection> {
   let unreachableAddr: string | undefined;
   return async (options) => {
-    const own = identity();
-    if (own?.advertiseAddr !== options.addr) return connect(options);
-    const listen = parseHostPort(own.listenAddr, "ListenAddr", DEFAULT_RPC_PORT);
-    const host = listen.host === "0.0.0.0" ? own.dataPathAddr : listen.host;
+    const self = identity();
+    if (self?.advertiseAddr !== options.addr) return connect(options);
+    const listen = parseHostPort(self.listenAddr, "ListenAddr", DEFAULT_RPC_PORT);
+    const host = listen.host === "0.0.0.0" ? self.dataPathAddr : listen.host;
     const local = { ...options, addr: formatHostPort({ host, port: listen.port }) };
     if (unreachableAddr === options.addr) return connect(local);
     try {
@@ -162,7 +173,7 @@ export function withLocalFallback<Options extends { addr: string }, Connection>(
  * session is open. An open session has always reported the current address, because an address change closes the
  * session.
  */
-export function markAddressReported(life: Lifecycle, member: Member): void {
+export function markAddressReported(lifecycle: Lifecycle, member: Member): void {
   const { hasMoved, ...rest } = member.identity;
-  if (hasMoved) updateIdentityBestEffort(life, member, rest);
+  if (hasMoved) updateIdentityBestEffort(lifecycle, member, rest);
 }

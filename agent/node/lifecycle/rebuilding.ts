@@ -20,14 +20,14 @@ const STATE_REBUILD_PAUSE_MS = 3_600_000;
 
 /** Starts the manager. Returns undefined if its Raft log is corrupt and must be rebuilt from the other managers. */
 export async function startOrRebuild(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   start: ManagerStart,
 ): Promise<ManagerComponents | undefined> {
-  const { deps: ports, log } = life;
-  if (ports.files.isRebuildPending()) return undefined;
+  const { deps, log } = lifecycle;
+  if (deps.files.isRebuildPending()) return undefined;
   try {
-    return await startManaging(life, member, start);
+    return await startManaging(lifecycle, member, start);
   } catch (error) {
     if (!isLogDamaged(error) || start.forceNewCluster) throw error;
     const { message: err } = error;
@@ -37,42 +37,47 @@ export async function startOrRebuild(
         { err },
         "This manager's Raft log is corrupt, and there is no other manager to rebuild it from",
       );
-      return startManaging(life, member, { ...start, acceptLoss: true });
+      return startManaging(lifecycle, member, { ...start, acceptLoss: true });
     }
     log.error({ err }, "This manager's Raft log is corrupt: rebuilding it from the other managers");
-    ports.files.putLogAside();
+    deps.files.putLogAside();
     return undefined;
   }
 }
 
 /** Asks the leader to remove this manager from Raft, retrying until it succeeds, then restarts it with an empty log. */
-export function rebuild(life: Lifecycle, member: Member): void {
+export function rebuild(lifecycle: Lifecycle, member: Member): void {
   const duty = { type: "rebuilding" } as const;
   member.duty = duty;
-  const isDue = () => life.now.state === member && member.duty === duty && !life.now.isStopping;
-  rebuildWhile(isDue, life, member).catch(crash);
+  const isStillRebuilding = () =>
+    lifecycle.now.state === member && member.duty === duty && !lifecycle.now.isStopping;
+  rebuildWhile(isStillRebuilding, lifecycle, member).catch(crash);
 }
 
-async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Member): Promise<void> {
-  const { log } = life;
+async function rebuildWhile(
+  isStillRebuilding: () => boolean,
+  lifecycle: Lifecycle,
+  member: Member,
+): Promise<void> {
+  const { log } = lifecycle;
   const others = () => otherManagers(member.identity);
-  while (isDue()) {
+  while (isStillRebuilding()) {
     try {
-      await life.ask("raft-leave", {}, RAFT_JOIN_TIMEOUT_MS, others());
-      await life.exclusive(async () => {
-        if (!isDue()) return;
+      await lifecycle.ask("raft-leave", {}, RAFT_JOIN_TIMEOUT_MS, others());
+      await lifecycle.exclusive(async () => {
+        if (!isStillRebuilding()) return;
         // Delete the old Raft files if that is still pending. An earlier rebuild attempt may have deleted them and then
         // failed to start the manager.
-        if (life.deps.files.isRebuildPending()) life.deps.files.clearForRebuild();
-        await startManaging(life, member, {});
-        stayInRaft(life, member);
+        if (lifecycle.deps.files.isRebuildPending()) lifecycle.deps.files.clearForRebuild();
+        await startManaging(lifecycle, member, {});
+        stayInRaft(lifecycle, member);
         log.info(
           "Rejoining Raft with an empty log to rebuild this manager's state from the other managers",
         );
       });
     } catch (error) {
       // The failure is expected if the node has left or been demoted meanwhile.
-      if (!isDue()) return;
+      if (!isStillRebuilding()) return;
       if (!(error instanceof ClusterError) && !isSystemError(error)) throw error;
       log.warn(
         { err: error.message },
@@ -87,12 +92,12 @@ async function rebuildWhile(isDue: () => boolean, life: Lifecycle, member: Membe
  * Rebuilds a manager whose cluster state differs from that of the other managers (state-check.ts). The procedure is the
  * same as for a corrupt Raft log.
  */
-export function rebuildState(life: Lifecycle, member: Member, index: RaftIndex): void {
-  life.exclusive(() => replaceState(life, member, index)).catch(crash);
+export function rebuildState(lifecycle: Lifecycle, member: Member, index: RaftIndex): void {
+  lifecycle.exclusive(() => replaceState(lifecycle, member, index)).catch(crash);
 }
 
-async function replaceState(life: Lifecycle, member: Member, index: RaftIndex): Promise<void> {
-  const { now, deps: ports, log } = life;
+async function replaceState(lifecycle: Lifecycle, member: Member, index: RaftIndex): Promise<void> {
+  const { now, deps, log } = lifecycle;
   const parts = managerOf(member);
   if (!parts || now.isStopping || otherManagers(member.identity).length === 0) return;
   if (performance.now() - now.stateRebuiltAtMs < STATE_REBUILD_PAUSE_MS) {
@@ -106,6 +111,6 @@ async function replaceState(life: Lifecycle, member: Member, index: RaftIndex): 
     "This manager's cluster state has diverged from the other managers: rebuilding it from their copy",
   );
   await stopManaging(member);
-  ports.files.putLogAside();
-  rebuild(life, member);
+  deps.files.putLogAside();
+  rebuild(lifecycle, member);
 }

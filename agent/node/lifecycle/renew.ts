@@ -19,7 +19,7 @@ const RENEW_TIMEOUT_MS = 15_000;
  * Timeout for asking each other manager when this manager's own certificate has expired. It is short, because their
  * certificates may have expired too, in which case none of them can respond.
  */
-const EXPIRED_ASK_MS = 3_000;
+const EXPIRED_RENEW_TIMEOUT_MS = 3_000;
 /** Maximum number of managers' errors quoted in the final error. */
 const REASONS_MAX = 3;
 
@@ -31,17 +31,18 @@ type Renewal = RpcMethods["renew-certificate"];
  * reasons. The `unavailable` error quotes those reasons.
  */
 export async function askForCertificate(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   member: Member,
   params: Renewal["params"],
 ): Promise<Renewal["result"]> {
   const isExpired =
-    life.deps.readCertificate(member.tls).notAfterMs < clusterTimeMs(member.tls.clock);
+    lifecycle.deps.readCertificate(member.tls).notAfterMs < clusterTimeMs(member.tls.clock);
   const { identity, pool } = member;
   const failures = new Set<string>();
   for (const { nodeId, addr } of isExpired ? otherManagers(identity) : identity.managers) {
     try {
-      const timeoutMs = managerOf(member) && isExpired ? EXPIRED_ASK_MS : RENEW_TIMEOUT_MS;
+      const timeoutMs =
+        managerOf(member) && isExpired ? EXPIRED_RENEW_TIMEOUT_MS : RENEW_TIMEOUT_MS;
       return await pool.request(nodeId, addr, "renew-certificate", params, { timeoutMs });
     } catch (error) {
       if (!(error instanceof ClusterError) || error.code === "forbidden") throw error;
@@ -49,10 +50,10 @@ export async function askForCertificate(
     }
   }
   const parts = managerOf(member);
-  if (parts && isExpired) return signOwnCertificate(life, member, parts, params);
-  const why =
+  if (parts && isExpired) return signOwnCertificate(lifecycle, member, parts, params);
+  const reasons =
     [...failures].slice(0, REASONS_MAX).join("; ") || "this node has no manager address to contact";
-  throw new ClusterError("unavailable", why, { retry: "later" });
+  throw new ClusterError("unavailable", reasons, { retry: "later" });
 }
 
 /**
@@ -60,7 +61,7 @@ export async function askForCertificate(
  * certificate has expired, because it then cannot connect to any manager, including itself.
  */
 async function signOwnCertificate(
-  life: Lifecycle,
+  lifecycle: Lifecycle,
   { identity: { nodeId } }: Member,
   { manager }: ManagerComponents,
   { csrPem }: Renewal["params"],
@@ -71,6 +72,6 @@ async function signOwnCertificate(
   }));
   if (!cluster || !node) throw new ClusterError("unavailable", IS_PREPARING);
   const { role } = node;
-  const certificatePem = await life.deps.sign(cluster, { csrPem, nodeId, role });
+  const certificatePem = await lifecycle.deps.sign(cluster, { csrPem, nodeId, role });
   return { role, certificatePem, caCertificatePem: trustedRoots(cluster) };
 }

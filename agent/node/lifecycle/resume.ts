@@ -21,37 +21,38 @@ const HANDOVER_TIMEOUT_MS = 2_000;
  * @throws {ClusterError} if a component fails to start.
  */
 export async function resumeMember(
-  life: Lifecycle,
-  given: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
+  lifecycle: Lifecycle,
+  initial: { identity: Identity; tls: TlsIdentity; local: LocalComponents },
 ): Promise<Member> {
-  const member = becomeMember(life, given);
-  if (life.deps.readCertificate(given.tls).role === "manager") await resumeManager(life, member);
+  const member = becomeMember(lifecycle, initial);
+  if (lifecycle.deps.readCertificate(initial.tls).role === "manager")
+    await resumeManager(lifecycle, member);
   // On a worker, delete leftover manager data, in case a crash interrupted a demotion.
-  else life.deps.files.removeManagerData(member);
-  startMemberSession(life, member);
-  const { nodeId, clusterId } = given.identity;
-  life.log.info({ node: nodeId, cluster: clusterId }, "Node started");
+  else lifecycle.deps.files.removeManagerData(member);
+  startMemberSession(lifecycle, member);
+  const { nodeId, clusterId } = initial.identity;
+  lifecycle.log.info({ node: nodeId, cluster: clusterId }, "Node started");
   return member;
 }
 
-async function resumeManager(life: Lifecycle, member: Member): Promise<void> {
+async function resumeManager(lifecycle: Lifecycle, member: Member): Promise<void> {
   const { pendingInit, isForcePending, advertiseAddr: addr } = member.identity;
-  const parts = await startOrRebuild(life, member, {
+  const parts = await startOrRebuild(lifecycle, member, {
     ...(pendingInit ? { bootstrap: { addr } } : {}),
     ...(isForcePending ? { forceNewCluster: { addr } } : {}),
   });
   if (!parts) {
-    rebuild(life, member);
+    rebuild(lifecycle, member);
     return;
   }
-  if (pendingInit) await finishInit(life, member, parts.manager);
-  else if (isForcePending) await finishForce(life, member, parts.manager);
-  stayInRaft(life, member);
+  if (pendingInit) await finishInit(lifecycle, member, parts.manager);
+  else if (isForcePending) await finishForce(lifecycle, member, parts.manager);
+  stayInRaft(lifecycle, member);
 }
 
 /** Shuts the node down and notifies the leader. Containers and kernel state are left running. */
-export async function stopNode(life: Lifecycle, reason: ShutdownReason): Promise<void> {
-  const { now, log } = life;
+export async function stopNode(lifecycle: Lifecycle, reason: ShutdownReason): Promise<void> {
+  const { now, log } = lifecycle;
   now.isStopping = true;
   const manager = managerOf(now.state)?.manager;
   if (manager?.status().isLeader && manager.status().members.length > 1) {

@@ -64,19 +64,19 @@ function nonFatalProblem(
 ): string | undefined {
   if (now.state.type === "out") return waitsFor;
   if (isLocked) return LOCKED;
-  const aside = parts?.manager.withdrawalReason();
-  if (aside) return aside.message;
+  const withdrawal = parts?.manager.withdrawalReason();
+  if (withdrawal) return withdrawal.message;
   if (certificate?.failure !== undefined) {
-    const ends = certificate.notAfterMs < nowMs ? "expired at" : "expires at";
-    return `This node's certificate ${ends} ${new Date(certificate.notAfterMs).toISOString()} and has not been renewed: ${certificate.failure}`;
+    const verb = certificate.notAfterMs < nowMs ? "expired at" : "expires at";
+    return `This node's certificate ${verb} ${new Date(certificate.notAfterMs).toISOString()} and has not been renewed: ${certificate.failure}`;
   }
   const space = parts?.disk.space();
   const lost = parts?.manager.leaderLost();
   // A manager with a full disk pauses Raft, so it also loses contact with the leader. Report the full disk in that
   // case, because it is the root cause.
   if (lost && space?.state !== "critical") return lost.error.message;
-  const isShort = space !== undefined && space.state !== "ok";
-  if (isShort) return `This manager rejects changes: ${space.text}`;
+  const isDiskLow = space !== undefined && space.state !== "ok";
+  if (isDiskLow) return `This manager rejects changes: ${space.text}`;
   return clock && describeClock(clock);
 }
 
@@ -84,14 +84,14 @@ function nonFatalProblem(
  * Returns why the node is not fully working. Returns undefined if it is working, or if it is merely waiting for an
  * operator to join or unlock it.
  */
-export function notReadyReason({ state }: LifecycleState, shown: LocalNode): string | undefined {
+export function notReadyReason({ state }: LifecycleState, status: LocalNode): string | undefined {
   if (state.type === "out" || state.type === "locked") return undefined;
-  if (state.type === "idle") return shown.error ?? "it has not started yet";
+  if (state.type === "idle") return status.error ?? "it has not started yet";
   const isManaging = state.duty.type === "manager";
   if (state.session?.isConnected() !== true) {
-    return shown.error ?? "it has no session with the managers";
+    return status.error ?? "it has no session with the managers";
   }
   if (!isManaging && state.duty.type !== "worker") return "its manager is not ready";
-  const aside = managerOf(state)?.manager.withdrawalReason();
-  return aside?.message ?? (shown.leaderLostMs === undefined ? undefined : shown.error);
+  const withdrawal = managerOf(state)?.manager.withdrawalReason();
+  return withdrawal?.message ?? (status.leaderLostMs === undefined ? undefined : status.error);
 }

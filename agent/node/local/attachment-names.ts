@@ -63,27 +63,27 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
    * The overlay network endpoints of this node's standalone containers, keyed as in the assignments that the leader
    * sends.
    */
-  const held = new Map<string, EndpointEntry>();
+  const endpoints = new Map<string, EndpointEntry>();
   let isStopped = false;
   let isWatching = false;
-  let isDue = false;
+  let isSyncPending = false;
   let isSyncing = false;
-  const isNeeded = () => !isStopped && held.size > 0 && options.nodeId() !== undefined;
-  const failed = (error: unknown) =>
+  const isNeeded = () => !isStopped && endpoints.size > 0 && options.nodeId() !== undefined;
+  const logFailure = (error: unknown) =>
     log.debug(
       { err: String(error) },
       "Failed to report the names of this node's standalone containers to the managers; other nodes cannot resolve these names yet",
     );
 
   const syncSoon = async () => {
-    isDue = true;
+    isSyncPending = true;
     if (isSyncing) return;
     isSyncing = true;
-    while (isDue) {
+    while (isSyncPending) {
       await Bun.sleep(DEBOUNCE_MS);
-      isDue = false;
+      isSyncPending = false;
       if (!isNeeded()) break;
-      await reportChanges(options, [...held.values()]).catch(failed);
+      await reportChanges(options, [...endpoints.values()]).catch(logFailure);
     }
     isSyncing = false;
   };
@@ -92,16 +92,16 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
    * which are recognized by their label and ignored. `connect` events have no labels, so they are accepted only while
    * some container's names are still unknown.
    */
-  const matters = (line: string) =>
+  const isRelevantEvent = (line: string) =>
     line.includes('"Action":"connect"')
-      ? [...held.values()].some(({ hostnames }) => hostnames === undefined)
+      ? [...endpoints.values()].some(({ hostnames }) => hostnames === undefined)
       : line !== "" && !line.includes(`"${TASK_ID_LABEL}"`);
   const readEvents = async () => {
     const response = await engine.request(`/events?filters=${EVENTS}`, { timeoutMs: RESYNC_MS });
     void syncSoon();
     for await (const chunk of response.body ?? []) {
       if (isStopped) return;
-      if (Buffer.from(chunk).toString().split("\n").some(matters)) void syncSoon();
+      if (Buffer.from(chunk).toString().split("\n").some(isRelevantEvent)) void syncSoon();
     }
   };
   const watch = async () => {
@@ -117,12 +117,12 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
 
   return {
     take: ({ type, put, removed }) => {
-      if (type === "complete") held.clear();
-      for (const key of removed) held.delete(key);
+      if (type === "complete") endpoints.clear();
+      for (const key of removed) endpoints.delete(key);
       for (const { key, kind, body } of put) {
         if (kind !== "endpoint" || body.serviceId !== "" || body.addresses.length === 0) continue;
         if (body.nodeId !== options.nodeId()) continue;
-        held.set(key, body);
+        endpoints.set(key, body);
         void syncSoon();
       }
       if (!isWatching && isNeeded()) void watch();
@@ -133,8 +133,11 @@ export function startAttachmentNames(options: Options): AttachmentNamesReport {
   };
 }
 
-async function reportChanges({ engine, report }: Options, held: EndpointEntry[]): Promise<void> {
-  const byAddress = new Map(held.map((entry) => [entry.addresses[0]?.address, entry]));
+async function reportChanges(
+  { engine, report }: Options,
+  endpoints: EndpointEntry[],
+): Promise<void> {
+  const byAddress = new Map(endpoints.map((entry) => [entry.addresses[0]?.address, entry]));
   const changed: AttachmentNames[] = [];
   const containers = checkShape(await engine.getJson("/containers/json?all=1"), listSchema);
   for (const { Id, Labels, NetworkSettings } of containers) {
@@ -145,8 +148,8 @@ async function reportChanges({ engine, report }: Options, held: EndpointEntry[])
     const names = entries.length === 0 ? undefined : await namesOf(engine, Id);
     if (!names) continue;
     for (const { taskId: id, name, hostnames, isReady } of entries) {
-      const known = { name, hostnames, isStopped: !isReady };
-      if (!isDeepStrictEqual(known, names)) changed.push({ id, ...names });
+      const stored = { name, hostnames, isStopped: !isReady };
+      if (!isDeepStrictEqual(stored, names)) changed.push({ id, ...names });
     }
   }
   if (changed.length > 0) await report(changed.slice(0, ATTACHMENT_NAMES_MAX));

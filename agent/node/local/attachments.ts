@@ -23,7 +23,7 @@ const GRACE_MS = 60_000;
 /**
  * Delay between a container's removal and the check for unused addresses, so that one check covers several removals.
  */
-const GONE_DELAY_MS = 200;
+const REMOVAL_CHECK_DELAY_MS = 200;
 const RPC_TIMEOUT_MS = 10_000;
 /**
  * How long to keep retrying when a requested static IP address is in use. The address may belong to a container that
@@ -65,57 +65,64 @@ export function startAttachments(options: {
 }): Attachments {
   const { log, resolvConfs, graceMs = GRACE_MS } = options;
   /**
-   * This node's network attachments for standalone containers, by assignment key. `use` is the attachment's IP address.
-   * If the network has a node-local driver, `use` is the network ID instead.
+   * This node's network attachments for standalone containers, by their key in the leader's assignments. `use`
+   * identifies the resource that a container holds: the attachment's IP address, or the network ID if the network has a
+   * node-local driver.
    */
-  const held = new Map<string, { id: string; use: string }>();
-  const lives = new Map<string, AttachmentUsage>();
+  const assigned = new Map<string, { id: string; use: string }>();
+  const usages = new Map<string, AttachmentUsage>();
   /** Returns the attachment's usage record, creating it on first use. */
-  const lifeOf = (id: string): AttachmentUsage => {
-    const known = lives.get(id);
-    if (known) return known;
-    const life = { isShared: false, coming: 0, isMade: false, changedMs: performance.now() };
-    lives.set(id, life);
-    return life;
+  const usageOf = (id: string): AttachmentUsage => {
+    const existing = usages.get(id);
+    if (existing) return existing;
+    const usage = {
+      isShared: false,
+      pendingCreates: 0,
+      isMade: false,
+      changedMs: performance.now(),
+    };
+    usages.set(id, usage);
+    return usage;
   };
   /**
    * The number of attach requests in flight. Attachments that several containers share are not released during these
    * requests, because a request may be about to reuse one.
    */
-  let asking = 0;
+  let attachesInFlight = 0;
   /** Resolves when the last detach request has finished. Never rejects. */
-  let givingBack = Promise.resolve();
+  let pendingDetach = Promise.resolve();
 
   const release = async () => {
-    if (held.size === 0) return;
-    const lookedMs = performance.now();
-    const used = await usesOf(options.engineSocket);
+    if (assigned.size === 0) return;
+    const listedAtMs = performance.now();
+    const used = await resourcesInUse(options.engineSocket);
     resolvConfs.sweep(({ attachmentId, path }) => {
-      const { coming = 0, changedMs = 0 } = lives.get(attachmentId) ?? {};
-      return used.has(path) || coming > 0 || changedMs > lookedMs;
+      const { pendingCreates = 0, changedMs = 0 } = usages.get(attachmentId) ?? {};
+      return used.has(path) || pendingCreates > 0 || changedMs > listedAtMs;
     });
     const isFree = ({ id, use }: { id: string; use: string }) => {
-      const life = lifeOf(id);
-      if (used.has(use)) life.isMade = true;
+      const usage = usageOf(id);
+      if (used.has(use)) usage.isMade = true;
       // Keep attachments that changed after the engine was queried, because its response does not reflect them.
-      if (used.has(use) || life.changedMs > lookedMs || (life.isShared && asking > 0)) return false;
-      const isGone = life.isMade && life.coming === 0;
-      return isGone || lookedMs - life.changedMs >= graceMs;
+      if (used.has(use) || usage.changedMs > listedAtMs || (usage.isShared && attachesInFlight > 0))
+        return false;
+      const isGone = usage.isMade && usage.pendingCreates === 0;
+      return isGone || listedAtMs - usage.changedMs >= graceMs;
     };
-    const free = [...held.values()].filter(isFree).slice(0, DETACH_MAX);
+    const free = [...assigned.values()].filter(isFree).slice(0, DETACH_MAX);
     if (free.length === 0) return;
-    const told = options.ask("detach", { ids: free.map(({ id }) => id) }, RPC_TIMEOUT_MS);
-    givingBack = told.then(
+    const detach = options.ask("detach", { ids: free.map(({ id }) => id) }, RPC_TIMEOUT_MS);
+    pendingDetach = detach.then(
       () => {},
       () => {},
     );
-    await told;
+    await detach;
     log.info(
       { addresses: free.map(({ use }) => use) },
       "Released overlay network IP addresses that this node's standalone containers no longer use",
     );
   };
-  const notYet = (error: unknown) => {
+  const logReleaseFailure = (error: unknown) => {
     if (!(error instanceof ClusterError)) throw error;
     log.debug(
       { err: error.message },
@@ -127,23 +134,23 @@ export function startAttachments(options: {
     if (isReleasing) return;
     isReleasing = true;
     release()
-      .catch(notYet)
+      .catch(logReleaseFailure)
       .finally(() => {
         isReleasing = false;
       });
   };
   const timer = setInterval(check, options.checkPeriodMs ?? CHECK_PERIOD_MS);
   timer.unref();
-  let soon: Timer | undefined;
+  let checkTimer: Timer | undefined;
   const checkSoon = () => {
-    if (held.size === 0) return;
-    soon ??= setTimeout(() => {
-      soon = undefined;
+    if (assigned.size === 0) return;
+    checkTimer ??= setTimeout(() => {
+      checkTimer = undefined;
       check();
-    }, GONE_DELAY_MS);
+    }, REMOVAL_CHECK_DELAY_MS);
   };
 
-  const askForAddress: Attachments["attach"] = async (request) => {
+  const requestAddress: Attachments["attach"] = async (request) => {
     const deadlineMs = performance.now() + RELEASE_WAIT_MS;
     for (;;) {
       try {
@@ -160,56 +167,57 @@ export function startAttachments(options: {
 
   return {
     attach: async (request) => {
-      asking += 1;
+      attachesInFlight += 1;
       try {
         // Wait for any detach request in flight. Several containers can share one attachment, so the detach could
         // remove the same attachment that this request is about to receive.
-        await givingBack;
-        const given = await askForAddress(request);
-        const life = lifeOf(given.id);
-        life.isShared = given.address === "";
-        life.coming += 1;
-        life.changedMs = performance.now();
-        return given;
+        await pendingDetach;
+        const attachment = await requestAddress(request);
+        const usage = usageOf(attachment.id);
+        usage.isShared = attachment.address === "";
+        usage.pendingCreates += 1;
+        usage.changedMs = performance.now();
+        return attachment;
       } finally {
-        asking -= 1;
+        attachesInFlight -= 1;
       }
     },
     settle: (id, isMade) => {
-      const life = lifeOf(id);
-      life.coming = Math.max(0, life.coming - 1);
-      life.changedMs = performance.now();
+      const usage = usageOf(id);
+      usage.pendingCreates = Math.max(0, usage.pendingCreates - 1);
+      usage.changedMs = performance.now();
       if (!isMade) resolvConfs.remove(id);
-      if (isMade || life.isShared) {
-        life.isMade = true;
+      if (isMade || usage.isShared) {
+        usage.isMade = true;
         if (!isMade) checkSoon();
-      } else options.ask("detach", { ids: [id] }, RPC_TIMEOUT_MS).catch(notYet);
+      } else options.ask("detach", { ids: [id] }, RPC_TIMEOUT_MS).catch(logReleaseFailure);
     },
     containerGone: checkSoon,
     take: ({ type, put, removed }) => {
-      if (type === "complete") held.clear();
+      if (type === "complete") assigned.clear();
       for (const key of removed) {
-        lives.delete(held.get(key)?.id ?? "");
-        held.delete(key);
+        usages.delete(assigned.get(key)?.id ?? "");
+        assigned.delete(key);
       }
       for (const { key, kind, body } of put) {
         if (kind !== "endpoint" || body.serviceId !== "" || body.nodeId !== options.nodeId())
           continue;
         const use = body.addresses[0]?.address ?? body.localNetworkId ?? "";
-        held.set(key, { id: body.taskId, use });
-        if (body.localNetworkId !== undefined) lifeOf(body.taskId).isShared = true;
-        else lifeOf(body.taskId);
+        assigned.set(key, { id: body.taskId, use });
+        if (body.localNetworkId !== undefined) usageOf(body.taskId).isShared = true;
+        else usageOf(body.taskId);
       }
       if (type !== "complete") return;
-      const ids = new Set([...held.values()].map(({ id }) => id));
-      for (const [id, { coming }] of lives) if (!ids.has(id) && coming === 0) lives.delete(id);
+      const ids = new Set([...assigned.values()].map(({ id }) => id));
+      for (const [id, { pendingCreates }] of usages)
+        if (!ids.has(id) && pendingCreates === 0) usages.delete(id);
       // The complete list arrives after this agent restarts. Containers may have been removed while the agent was down,
       // so look for unused addresses to release.
       checkSoon();
     },
     stop: () => {
       clearInterval(timer);
-      clearTimeout(soon);
+      clearTimeout(checkTimer);
     },
   };
 }
@@ -221,7 +229,7 @@ type AttachmentUsage = {
    */
   isShared: boolean;
   /** Number of containers being created with this attachment. */
-  coming: number;
+  pendingCreates: number;
   /**
    * True once a container has used the attachment. When that container is gone, the attachment is released without a
    * grace period.
@@ -250,7 +258,7 @@ type EngineNetwork = { Id: string; Name: string; Labels?: Record<string, string>
  * Returns, as one set, the resources that the engine's containers use: their IP addresses, their mount sources, and the
  * IDs of the cluster networks that have standalone containers.
  */
-async function usesOf(engineSocket: string): Promise<Set<string>> {
+async function resourcesInUse(engineSocket: string): Promise<Set<string>> {
   const engine = createEngine(engineSocket);
   const containers = (await engine.getJson("/containers/json?all=1")) as EngineContainer[];
   const networks = (await engine.getJson("/networks")) as EngineNetwork[];
@@ -263,9 +271,9 @@ async function usesOf(engineSocket: string): Promise<Set<string>> {
   }
   for (const { Labels, Mounts, NetworkSettings } of containers) {
     for (const { Source } of Mounts ?? []) uses.add(Source ?? "");
-    for (const [name, leg] of Object.entries(NetworkSettings?.Networks ?? {})) {
-      uses.add(leg.IPAddress ?? "").add(leg.IPAMConfig?.IPv4Address ?? "");
-      const clusterId = clusterIds.get(leg.NetworkID ?? "") ?? clusterIds.get(name);
+    for (const [name, endpoint] of Object.entries(NetworkSettings?.Networks ?? {})) {
+      uses.add(endpoint.IPAddress ?? "").add(endpoint.IPAMConfig?.IPv4Address ?? "");
+      const clusterId = clusterIds.get(endpoint.NetworkID ?? "") ?? clusterIds.get(name);
       if (clusterId !== undefined && Labels?.[TASK_ID_LABEL] === undefined) uses.add(clusterId);
     }
   }

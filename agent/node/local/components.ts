@@ -44,9 +44,12 @@ import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
  */
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
-const USE_TIMEOUT_MS = 5_000;
-const KEPT_TIMEOUT_MS = 10_000;
-/** The reconciler ends the wait itself, after the longest grace period. systemd forces a shutdown after this long. */
+const USAGE_TIMEOUT_MS = 5_000;
+const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
+/**
+ * The timeout for stopping all tasks at a host shutdown. It equals the time after which systemd forces the shutdown.
+ * The reconciler normally responds sooner, once the longest stop grace period has passed.
+ */
 const STOP_TASKS_TIMEOUT_MS = 30 * 60_000;
 const WIPE_CONTAINERS_TIMEOUT_MS = 60_000;
 const WIPE_MESH_TIMEOUT_MS = 30_000;
@@ -104,7 +107,7 @@ type LocalOptions = OfflineOptions & {
   meshBackend: "auto" | BackendName;
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
-  onStatuses(told: Extract<ReconcilerOutput, { type: "statuses" }>): void;
+  onStatuses(batch: Extract<ReconcilerOutput, { type: "statuses" }>): void;
   /** Called when the result of `describe` has changed. */
   onDescriptionChanged(): void;
   /** Called when this node's ability to encrypt overlay traffic, or its keys for doing so, have changed. */
@@ -137,7 +140,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       tell: reconciler.notify,
       log,
     });
-  const passage = createNatTunnelThread({
+  const natTunnel = createNatTunnelThread({
     spawn: options.spawn,
     tls: () => offline.identity()?.tls,
     log,
@@ -147,9 +150,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   const publishContainers = async (containers: PlainContainer[]) => {
     const { engineSocket } = options;
     const config = { engineSocket, engineServers: readEngineDns(engineSocket).servers, containers };
-    const answer = await dns.client.request({ type: "containers", config });
-    assert(answer.type === "containers-set", "unexpected response to containers");
-    return answer.problems;
+    const response = await dns.client.request({ type: "containers", config });
+    assert(response.type === "containers-set", "unexpected response to containers");
+    return response.problems;
   };
   reconciler.onOutput((output) => {
     if (output.type === "statuses") options.onStatuses(output);
@@ -180,7 +183,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   mesh.onOutput((output) => {
     if (output.type === "applied") acks.applied(output.mark);
     else if (output.type === "encryption") options.onEncryption(output.encryption);
-    else if (output.type === "passage") passage.follow(output.plan);
+    else if (output.type === "passage") natTunnel.follow(output.plan);
     else if (output.type === "repaired")
       log.warn(
         { what: output.what },
@@ -193,7 +196,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       );
   });
   const stopBoth = () =>
-    Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), passage.stop()]);
+    Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
   const stopAll = async () => {
     containerDns?.stop();
     await stopBoth();
@@ -201,19 +204,19 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
   };
   const { engineSocket, apiSocket, dataDir } = options;
   try {
-    const line = new MessageChannel();
-    await dns.client.request({ type: "link" }, { port: line.port1 });
+    const channel = new MessageChannel();
+    await dns.client.request({ type: "link" }, { port: channel.port1 });
     const ready = await mesh.request(
       { type: "init", dir: meshDir(dataDir), backend: options.meshBackend },
-      { port: line.port2 },
+      { port: channel.port2 },
     );
     await dns.ready;
     assert(ready.type === "ready", "unexpected response to init");
     const engine = createEngine(engineSocket, () => Date.now());
     containerDns = startContainerDns({ engine, publish: publishContainers, log });
     const dir = join(dataDir, "node");
-    const own = apiSocket === undefined ? {} : { apiSocket };
-    await reconciler.request({ type: "init", engineSocket, dir, ...own });
+    const socketOption = apiSocket === undefined ? {} : { apiSocket };
+    await reconciler.request({ type: "init", engineSocket, dir, ...socketOption });
     log.info({ backend: ready.backend, notes: ready.notes }, "Mesh ready");
     const { settings, peers } = await loadTable(meshDir(dataDir));
     site?.start(settings?.nodeId, peers.values());
@@ -241,7 +244,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     reportAll: () => {
       reconciler.notify({ type: "report-all" });
       offline.managersBack();
-      passage.tryAgain();
+      natTunnel.tryAgain();
     },
     managersLost: offline.managersLost,
     followClock: (error) => reconciler.notify({ type: "clock", error }),
@@ -305,34 +308,34 @@ function workerQueries({
       return response.left;
     },
     describe: async () => {
-      const answer = await reconciler.request(
+      const response = await reconciler.request(
         { type: "describe" },
         { timeoutMs: DESCRIBE_TIMEOUT_MS },
       );
-      assert(answer.type === "description", "unexpected response to describe");
-      return answer.description;
+      assert(response.type === "description", "unexpected response to describe");
+      return response.description;
     },
     keepsNetworkOf: async (attachmentId) => {
-      const answer = await reconciler.request(
+      const response = await reconciler.request(
         { type: "is-kept", attachmentId },
-        { timeoutMs: KEPT_TIMEOUT_MS },
+        { timeoutMs: ATTACHMENT_QUERY_TIMEOUT_MS },
       );
-      assert(answer.type === "kept", "unexpected response to is-kept");
-      return answer.isKept;
+      assert(response.type === "kept", "unexpected response to is-kept");
+      return response.isKept;
     },
     use: async (past) => {
-      const wish = past === undefined ? {} : { past };
-      const answer = await reconciler.request(
-        { type: "use", ...wish },
-        { timeoutMs: USE_TIMEOUT_MS },
+      const historyOption = past === undefined ? {} : { past };
+      const response = await reconciler.request(
+        { type: "use", ...historyOption },
+        { timeoutMs: USAGE_TIMEOUT_MS },
       );
-      assert(answer.type === "use", "unexpected response to use");
-      return answer.use;
+      assert(response.type === "use", "unexpected response to use");
+      return response.use;
     },
     askMesh: async (type, timeoutMs) => {
-      const answer = await mesh.request({ type }, { timeoutMs });
-      assert(answer.type === type, `unexpected response to ${type}`);
-      return answer as MeshResponseTo<typeof type>;
+      const response = await mesh.request({ type }, { timeoutMs });
+      assert(response.type === type, `unexpected response to ${type}`);
+      return response as MeshResponseTo<typeof type>;
     },
   };
 }

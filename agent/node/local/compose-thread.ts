@@ -35,26 +35,26 @@ export function createComposeThread(
   let count = 0;
   let idleTimer: Timer | undefined;
 
-  const end = async () => {
-    const ended = thread;
+  const terminate = async () => {
+    const current = thread;
     thread = undefined;
-    await ended?.worker.terminate();
+    await current?.worker.terminate();
   };
-  const begin = (): Thread => {
+  const startThread = (): Thread => {
     const worker = spawn();
-    const begun: Thread = { worker, client: workerClient(worker, "compose") };
-    begun.client.onExit(() => {
-      if (thread === begun) thread = undefined;
+    const started: Thread = { worker, client: workerClient(worker, "compose") };
+    started.client.onExit(() => {
+      if (thread === started) thread = undefined;
     });
-    return begun;
+    return started;
   };
   const readNow = async (input: ComposeInput): Promise<ComposeResult> => {
-    thread ??= begin();
+    thread ??= startThread();
     try {
       return await thread.client.request(input, { timeoutMs: deadlineMs });
     } catch (error) {
       if (!(error instanceof ClusterError) || error.code !== "deadline") throw error;
-      await end();
+      await terminate();
       throw new ClusterError(
         "invalid-argument",
         `Cannot read the compose files: parsing took more than ${deadlineMs / 1_000} s; split the stack or shorten its long lists`,
@@ -76,12 +76,12 @@ export function createComposeThread(
         return await read;
       } finally {
         count -= 1;
-        if (count === 0) idleTimer = setTimeout(() => void end(), idleMs).unref();
+        if (count === 0) idleTimer = setTimeout(() => void terminate(), idleMs).unref();
       }
     },
     close: async () => {
       clearTimeout(idleTimer);
-      await end();
+      await terminate();
     },
   };
 }

@@ -34,7 +34,7 @@ const networksSchema = z.array(
       .nullish(),
   }),
 );
-const legsSchema = z
+const networkSettingsSchema = z
   .looseObject({
     Networks: z
       .record(
@@ -52,12 +52,12 @@ const listSchema = z.array(
     Id: z.string(),
     Names: z.array(z.string()).nullish(),
     Labels: labels,
-    NetworkSettings: legsSchema,
+    NetworkSettings: networkSettingsSchema,
   }),
 );
 const detailsSchema = z.looseObject({
   HostConfig: z.looseObject({ Dns: z.array(z.string()).nullish() }),
-  NetworkSettings: legsSchema,
+  NetworkSettings: networkSettingsSchema,
 });
 const infoSchema = z.looseObject({ DockerRootDir: z.string() });
 type Listed = z.infer<typeof listSchema>[number];
@@ -80,7 +80,7 @@ export function startContainerDns(options: {
 }): ContainerDns {
   const { log } = options;
   const find = createFinder(options.engine);
-  let known: PlainContainer[] | undefined;
+  let lastPublished: PlainContainer[] | undefined;
   let reported = new Set<string>();
   let isStopped = false;
   let mustList = true;
@@ -89,13 +89,13 @@ export function startContainerDns(options: {
     try {
       // Skip listing the engine's containers if none can be on an overlay network: the last listing found none, and
       // none has been attached since.
-      const isListed = mustList || known?.length !== 0;
+      const shouldList = mustList || lastPublished?.length !== 0;
       mustList = false;
-      const containers = isListed ? await find() : [];
+      const containers = shouldList ? await find() : [];
       if (isStopped) return;
       const problems = await options.publish(containers);
-      known = containers;
-      for (const problem of problems.filter((one) => !reported.has(one))) {
+      lastPublished = containers;
+      for (const problem of problems.filter((text) => !reported.has(text))) {
         log.warn(
           { err: problem },
           "Failed to set up DNS for a standalone container, so it may not resolve names on its overlay networks",
@@ -104,7 +104,7 @@ export function startContainerDns(options: {
       reported = new Set(problems);
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
-      known = undefined;
+      lastPublished = undefined;
       log.debug({ err: error.message }, "Failed to list the containers on overlay networks");
     }
   };
@@ -158,10 +158,10 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
     const localNamesOn = async (network: string) => {
       const names = namesOn.get(network) ?? [];
       if (namesOn.has(network)) return names;
-      for (const other of all.filter((one) => networksOf(one).includes(network))) {
+      for (const other of all.filter((candidate) => networksOf(candidate).includes(network))) {
         const aliases = (await inspect(other))?.NetworkSettings?.Networks?.[network]?.Aliases ?? [];
-        const own = (other.Names ?? []).map((name) => name.slice(1));
-        names.push(...[...own, ...aliases].map((name) => name.toLowerCase()));
+        const containerNames = (other.Names ?? []).map((name) => name.slice(1));
+        names.push(...[...containerNames, ...aliases].map((name) => name.toLowerCase()));
       }
       namesOn.set(network, names);
       return names;
@@ -171,7 +171,7 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
       networks.flatMap(({ Name, Internal }) => (Internal || gateways.has(Name) ? [] : [Name])),
     );
     let rootDir: string | undefined;
-    const found: PlainContainer[] = [];
+    const result: PlainContainer[] = [];
     for (const container of all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined)) {
       const overlays = networksOf(container).filter((name) => gateways.has(name));
       const details = overlays.length === 0 ? undefined : await inspect(container);
@@ -186,7 +186,7 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
       const [upstream = ""] = details.HostConfig.Dns ?? [];
       if (ownGateways.includes(upstream)) {
         if (addresses.length > 1 || hasOutsideNetwork)
-          found.push({ id, addresses, hasOutsideNetwork });
+          result.push({ id, addresses, hasOutsideNetwork });
         continue;
       }
       // Collect the container's node-local networks. Skip the default bridge, on which the engine resolves no names.
@@ -204,10 +204,10 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
         localNames: [...new Set(localNames)].toSorted(),
         isEngineUpstreamGone: container.Labels?.[DNS_GATEWAY_LABEL] === upstream,
       };
-      found.push({ id, addresses, hasOutsideNetwork, redirect });
+      result.push({ id, addresses, hasOutsideNetwork, redirect });
     }
     inspected = used;
-    return found;
+    return result;
   };
 }
 

@@ -29,61 +29,66 @@ export function startEncryptionReport(options: {
   ask: (encryption: NodeEncryption) => Promise<unknown>;
   log: Logger;
 }): EncryptionReport {
-  let said: NodeEncryption | undefined;
+  let localState: NodeEncryption | undefined;
   /** This node's encryption state as the managers have stored it. Undefined until the first assignments arrive. */
-  let known: { encryption: NodeEncryption | undefined } | undefined;
+  let storedState: { encryption: NodeEncryption | undefined } | undefined;
   let timer: Timer | undefined;
-  let isAsking = false;
+  let isSending = false;
   let isStopped = false;
 
-  const isDue = () => said !== undefined && known && !isDeepStrictEqual(said, known.encryption);
-  const later = (ms: number) => {
+  const hasChanged = () =>
+    localState !== undefined &&
+    storedState &&
+    !isDeepStrictEqual(localState, storedState.encryption);
+  const scheduleSend = (ms: number) => {
     clearTimeout(timer);
     if (isStopped) return;
-    timer = setTimeout(tell, ms);
+    timer = setTimeout(sendIfChanged, ms);
     timer.unref();
   };
-  const tell = () => {
+  const sendIfChanged = () => {
     // Also check for a node ID, because the mesh thread keeps sending updates after the node has left the cluster.
-    if (isAsking || isStopped || !said || !isDue() || options.nodeId() === undefined) return;
-    isAsking = true;
-    const telling = said;
+    if (isSending || isStopped || !localState || !hasChanged() || options.nodeId() === undefined)
+      return;
+    isSending = true;
+    const sent = localState;
     options
-      .ask(telling)
+      .ask(sent)
       .then(
-        () => later(telling === said ? REPEAT_DELAY_MS : 0),
+        () => scheduleSend(sent === localState ? REPEAT_DELAY_MS : 0),
         (error: unknown) => {
           if (!(error instanceof ClusterError)) throw error;
           options.log.debug(
             { err: error.message },
             "Failed to tell the leader whether this node supports encrypted networks; will retry",
           );
-          later(RETRY_MS);
+          scheduleSend(RETRY_MS);
         },
       )
       .finally(() => {
-        isAsking = false;
-        if (telling !== said) tell();
+        isSending = false;
+        if (sent !== localState) sendIfChanged();
       });
   };
 
   return {
     update: (encryption) => {
-      if (encryption.lack !== undefined && encryption.lack !== said?.lack) {
+      if (encryption.lack !== undefined && encryption.lack !== localState?.lack) {
         options.log.info(
           { lack: encryption.lack },
           "This node does not support encrypted networks",
         );
       }
-      said = encryption;
-      tell();
+      localState = encryption;
+      sendIfChanged();
     },
     take: ({ put }) => {
       const nodeId = options.nodeId();
       for (const { kind, body } of put) {
-        if (kind === "peer" && body.nodeId === nodeId) known = { encryption: body.encryption };
+        if (kind === "peer" && body.nodeId === nodeId)
+          storedState = { encryption: body.encryption };
       }
-      tell();
+      sendIfChanged();
     },
     stop: () => {
       isStopped = true;

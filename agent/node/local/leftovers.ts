@@ -40,23 +40,26 @@ export async function findLeftovers(engineSocket: string): Promise<Leftovers> {
  * because user containers are attached to them.
  * @throws {ClusterError} if the engine reports an error.
  */
-export async function removeLeftovers(engineSocket: string, found: Leftovers): Promise<string[]> {
+export async function removeLeftovers(
+  engineSocket: string,
+  leftovers: Leftovers,
+): Promise<string[]> {
   const docker = createDocker(engineSocket);
   await Promise.all(
-    found.containers.map(async ({ id, stopGraceSeconds }) => {
+    leftovers.containers.map(async ({ id, stopGraceSeconds }) => {
       await docker.stopContainer(id, stopGraceSeconds);
       await docker.removeContainer(id);
     }),
   );
-  const kept: string[] = [];
-  for (const { id, name } of found.networks) {
+  const inUse: string[] = [];
+  for (const { id, name } of leftovers.networks) {
     try {
       await docker.removeNetwork(id);
     } catch (error) {
       // The engine responds with 403 if the network has active endpoints.
       if (!(error instanceof ClusterError) || error.details["status"] !== 403) throw error;
-      kept.push(name);
+      inUse.push(name);
     }
   }
-  return kept;
+  return inUse;
 }

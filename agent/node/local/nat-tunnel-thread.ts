@@ -27,7 +27,7 @@ export type NatTunnelThread = {
 type Running = {
   client: WorkerClient<NatTunnelInput, NatTunnelResponse, NatTunnelOutput>;
   fixed: Omit<NatTunnelPlan, "peers">;
-  told?: { plan: NatTunnelPlan; tls: TlsIdentity };
+  lastSent?: { plan: NatTunnelPlan; tls: TlsIdentity };
   hasFailed: boolean;
 };
 
@@ -76,29 +76,29 @@ export function createNatTunnelThread(options: {
    * Resolves when the previous tunnel thread has stopped. A new thread must wait for that, because both use the same
    * network device and port.
    */
-  let ending: Promise<void> = Promise.resolve();
-  const end = (isOver: boolean) => {
-    const ended = running;
+  let stopping: Promise<void> = Promise.resolve();
+  const stopThread = (isOver: boolean) => {
+    const current = running;
     running = undefined;
-    if (ended) ending = ending.then(() => ended.client.stop({ type: "stop", isOver }));
-    return ending;
+    if (current) stopping = stopping.then(() => current.client.stop({ type: "stop", isOver }));
+    return stopping;
   };
-  const look = async (isAgain: boolean) => {
+  const reconcile = async (shouldResend: boolean) => {
     const tls = options.tls();
     if (!plan || !tls) {
-      if (!plan) await end(true);
+      if (!plan) await stopThread(true);
       return;
     }
     const { peers: _, ...fixed } = plan;
     if (running && (running.hasFailed || !isDeepStrictEqual(running.fixed, fixed)))
-      await end(false);
-    await ending;
+      await stopThread(false);
+    await stopping;
     // The tunnel may have become unnecessary during the wait.
     if (!plan) return;
     running ??= start(fixed);
-    const { told } = running;
-    if (!isAgain && isDeepStrictEqual(told, { plan, tls })) return;
-    running.told = { plan, tls };
+    const { lastSent } = running;
+    if (!shouldResend && isDeepStrictEqual(lastSent, { plan, tls })) return;
+    running.lastSent = { plan, tls };
     running.client.notify({ type: "follow", plan, tls });
   };
 
@@ -106,14 +106,14 @@ export function createNatTunnelThread(options: {
     follow: (next) => {
       plan = next;
       clearInterval(timer);
-      if (plan) timer = setInterval(() => void look(false), CHECK_PERIOD_MS);
-      void look(false);
+      if (plan) timer = setInterval(() => void reconcile(false), CHECK_PERIOD_MS);
+      void reconcile(false);
     },
-    tryAgain: () => void look(true),
+    tryAgain: () => void reconcile(true),
     stop: () => {
       plan = undefined;
       clearInterval(timer);
-      return end(false);
+      return stopThread(false);
     },
   };
 }

@@ -45,16 +45,16 @@ export type OfflineOptions = {
 
 export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }: LocalWorkers) {
   const { log } = options;
-  const lastHeard = createLastContact({
+  const lastContact = createLastContact({
     path: join(pkiPaths(options.dataDir).dir, "alone-since"),
     confirmedMs: () => options.neighbours?.confirmedMs() ?? 0,
     log,
   });
   const identity = () => {
-    const own = options.neighbours?.identity();
-    return own && { ...own, tls: lastHeard.judging(own.tls) };
+    const self = options.neighbours?.identity();
+    return self && { ...self, tls: lastContact.judging(self.tls) };
   };
-  const elsewhere = createRemoteTasks({
+  const remoteTasks = createRemoteTasks({
     table: () => loadTable(meshDir(options.dataDir)),
     tell: (tasks) => reconciler.notify({ type: "elsewhere", tasks }),
   });
@@ -64,17 +64,17 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       random: options.neighbours.random,
       identity,
       peers: async () => [...(await loadTable(meshDir(options.dataDir))).peers.values()],
-      told: ({ jobs, ...word }) => {
-        mesh.notify({ type: "serving", ...word });
-        elsewhere.take(word).catch(crash);
-        const { nodeId, taskIds } = word;
+      told: ({ jobs, ...report }) => {
+        mesh.notify({ type: "serving", ...report });
+        remoteTasks.take(report).catch(crash);
+        const { nodeId, taskIds } = report;
         reconciler.notify({ type: "peer-jobs", nodeId, jobs: taskIds === "silent" ? [] : jobs });
       },
       refused: (nodeId) => reconciler.notify({ type: "peer-jobs", nodeId, jobs: undefined }),
       found: (move) => mesh.notify({ type: "moved", ...move }),
       log,
     });
-  let areManagersThere = false;
+  let areManagersReachable = false;
   let isExchanging = false;
   let handoverTimer: Timer | undefined;
   const endExchange = () => {
@@ -89,29 +89,30 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       jobPeers = [],
       ...output
     }: Extract<ReconcilerOutput, { type: "serving" }>) => {
-      if (!areManagersThere) {
+      if (!areManagersReachable) {
         isExchanging = true;
-        lastHeard.keep();
+        lastContact.keep();
       }
       if (!isExchanging) return;
       mesh.notify(output);
       neighbours?.tell(output.taskIds, output.awaitingIds, jobs);
       neighbours?.include(jobPeers);
     },
-    awaited: (serviceNames: Parameters<typeof elsewhere.ask>[0]) => {
-      elsewhere.ask(serviceNames).catch(crash);
+    awaited: (serviceNames: Parameters<typeof remoteTasks.ask>[0]) => {
+      remoteTasks.ask(serviceNames).catch(crash);
     },
     managersBack: () => {
-      lastHeard.managersHeard();
-      if (areManagersThere) return;
-      areManagersThere = true;
+      lastContact.managersHeard();
+      if (areManagersReachable) return;
+      areManagersReachable = true;
       if (isExchanging) handoverTimer = setTimeout(endExchange, HANDOVER_MS);
     },
     managersLost: () => {
-      // A new outage starts a new exchange, with the current list of peers.
-      if (areManagersThere) endExchange();
-      areManagersThere = false;
-      lastHeard.managersLost();
+      // Discard the health exchange with other nodes that remains from the previous outage. The next exchange then
+      // starts with the current list of peers.
+      if (areManagersReachable) endExchange();
+      areManagersReachable = false;
+      lastContact.managersLost();
       mesh.notify({ type: "managers-lost" });
       reconciler.notify({ type: "managers-lost" });
     },

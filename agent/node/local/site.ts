@@ -20,7 +20,7 @@ export type Site = {
   end(): Promise<void>;
 };
 
-export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput): void }): Site {
+export function createSite(deps: SiteImagesDeps & { tell(input: ReconcilerInput): void }): Site {
   /** All nodes of the cluster, at any site, by their key in the node's assignments. */
   const peers = new Map<string, Peer>();
   let ownId: NodeId | undefined;
@@ -29,7 +29,7 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
 
   const load = async () => {
     const { createSiteImages } = await import("../../images/site-images.ts");
-    return createSiteImages(ports);
+    return createSiteImages(deps);
   };
   const end = async () => {
     const ended = images;
@@ -40,18 +40,18 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
   const clear = async () => {
     await end();
     if (images) return;
-    await rm(ports.dir, { recursive: true, force: true }).catch((error: unknown) => {
-      ports.log.warn(
+    await rm(deps.dir, { recursive: true, force: true }).catch((error: unknown) => {
+      deps.log.warn(
         { err: reasonOf(error) },
         "Image sharing between nodes is now off on this host, but removing its cached image layers failed",
       );
     });
   };
-  const look = () => {
+  const updateSitePeers = () => {
     const self = [...peers.values()].find((peer) => peer.nodeId === ownId);
     const others = [...peers.values()].filter((peer) => peer !== self && peer.site === self?.site);
     const hasOthers = self !== undefined && others.length > 0;
-    if (hasOthers || images) ports.tell({ type: "site", hasOthers });
+    if (hasOthers || images) deps.tell({ type: "site", hasOthers });
     if (hasOthers) {
       images ??= load();
       images.then((loaded) => loaded.site(self, others)).catch(crash);
@@ -67,19 +67,19 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
     reference: string;
     auth?: string;
   }) => {
-    const wish = { reference, ...(auth ? { auth } : {}) };
+    const request = { reference, ...(auth ? { auth } : {}) };
     const loaded = await images;
-    const seeded = await loaded?.seed(wish, () => ports.tell({ type: "image-answered", id }));
+    const seeded = await loaded?.seed(request, () => deps.tell({ type: "image-answered", id }));
     const rateLimit = seeded?.rateLimit;
     if (seeded && rateLimit === undefined) releases.set(id, seeded.release);
-    ports.tell({ type: "image-seeded", id, ...(rateLimit === undefined ? {} : { rateLimit }) });
+    deps.tell({ type: "image-seeded", id, ...(rateLimit === undefined ? {} : { rateLimit }) });
   };
 
   return {
-    start: (nodeId, known) => {
+    start: (nodeId, storedPeers) => {
       ownId = nodeId;
-      for (const peer of known) if (peer.site) peers.set(`peer/${peer.nodeId}`, peer);
-      look();
+      for (const peer of storedPeers) if (peer.site) peers.set(`peer/${peer.nodeId}`, peer);
+      updateSitePeers();
     },
     assign: ({ type, put, removed }) => {
       const isComplete = type === "complete";
@@ -97,7 +97,7 @@ export function createSite(ports: SiteImagesDeps & { tell(input: ReconcilerInput
         isChanged = true;
       }
       for (const key of removed) isChanged = peers.delete(key) || isChanged;
-      if (isChanged) look();
+      if (isChanged) updateSitePeers();
     },
     take: (output) => {
       if (output.type === "image-wanted") {

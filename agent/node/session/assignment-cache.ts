@@ -36,10 +36,10 @@ export type AssignmentCache = {
 
 type Change = Pick<AssignmentsMessage, "put" | "removed">;
 /**
- * Updates to the state that all nodes receive, merged into one while a session with the leader is opening. `isWhole` is
- * true if the result replaces the whole state. `mark` is the state's version after these updates.
+ * Updates to the state that all nodes receive, merged into one while a session with the leader is opening.
+ * `isFullState` is true if the result replaces the whole state. `mark` is the state's version after these updates.
  */
-type Opening = Change & { isWhole: boolean; mark: string | undefined };
+type Opening = Change & { isFullState: boolean; mark: string | undefined };
 
 /** Creates an empty cache. */
 export function createAssignmentCache(): AssignmentCache {
@@ -49,32 +49,32 @@ export function createAssignmentCache(): AssignmentCache {
    * The keys of the assignments that are specific to this node. For a secret or config, the value is its versioned name
    * (`payloadName`). The node reports these names so that the leader does not resend the data.
    */
-  let own = new Map<string, string | undefined>();
+  let nodeItems = new Map<string, string | undefined>();
   /**
    * Updates to the cluster-wide assignments, buffered at the start of a session until the node's own assignments
    * arrive.
    */
   let opening: Opening | undefined;
 
-  const noteOwn = ({ put, removed }: Change) => {
-    for (const key of removed) own.delete(key);
-    for (const item of put) own.set(item.key, payloadName(item));
+  const recordNodeItems = ({ put, removed }: Change) => {
+    for (const key of removed) nodeItems.delete(key);
+    for (const item of put) nodeItems.set(item.key, payloadName(item));
   };
 
   return {
     begin: () => {
-      opening = { put: [], removed: [], isWhole: false, mark };
+      opening = { put: [], removed: [], isFullState: false, mark };
       if (mark === undefined) return {};
-      const payloads = [...own.values()].filter((name) => name !== undefined);
+      const payloads = [...nodeItems.values()].filter((name) => name !== undefined);
       return { held: { mark, payloads: payloads.slice(0, PAYLOADS_MAX) } };
     },
     step: (update, generation) => {
       const { from, to, put, removed } = update;
       if (from !== undefined && from !== (opening ?? { mark }).mark) return "gap";
       if (opening) {
-        const isWhole = from === undefined;
-        const change = isWhole ? { put, removed } : mergeChanges(opening, update);
-        opening = { ...change, isWhole: isWhole || opening.isWhole, mark: to };
+        const isFullState = from === undefined;
+        const change = isFullState ? { put, removed } : mergeChanges(opening, update);
+        opening = { ...change, isFullState: isFullState || opening.isFullState, mark: to };
         return undefined;
       }
       mark = to;
@@ -82,30 +82,35 @@ export function createAssignmentCache(): AssignmentCache {
       return { type: "incremental", generation, put, removed, ...ack };
     },
     take: (message) => {
-      const before = opening;
+      const buffered = opening;
       if (!message.isOwn) {
         // Cache nothing for a version 0.1.0 manager. It sends the cluster-wide assignments and the node's own
         // assignments together in this message.
         if (message.type === "complete") {
           mark = undefined;
           opening = undefined;
-          own = new Map();
+          nodeItems = new Map();
         }
         return message;
       }
-      if (message.type === "incremental" || !before) {
-        noteOwn(message);
+      if (message.type === "incremental" || !buffered) {
+        recordNodeItems(message);
         return message;
       }
       opening = undefined;
-      mark = before.mark;
-      const { kept = [], ...told } = message;
-      const left = new Set([...kept, ...message.put.map(({ key }) => key)]);
-      const gone = [...own.keys()].filter((key) => !left.has(key));
-      noteOwn({ put: message.put, removed: gone });
-      const put = [...before.put, ...message.put];
-      if (before.isWhole) return { ...told, put };
-      return { ...told, type: "incremental", put, removed: [...before.removed, ...gone] };
+      mark = buffered.mark;
+      const { kept = [], ...fields } = message;
+      const remainingKeys = new Set([...kept, ...message.put.map(({ key }) => key)]);
+      const removedKeys = [...nodeItems.keys()].filter((key) => !remainingKeys.has(key));
+      recordNodeItems({ put: message.put, removed: removedKeys });
+      const put = [...buffered.put, ...message.put];
+      if (buffered.isFullState) return { ...fields, put };
+      return {
+        ...fields,
+        type: "incremental",
+        put,
+        removed: [...buffered.removed, ...removedKeys],
+      };
     },
   };
 }
@@ -113,14 +118,14 @@ export function createAssignmentCache(): AssignmentCache {
 /** Merges two consecutive assignment changes into one. */
 function mergeChanges(first: Change, { put, removed }: Change): Change {
   const items = new Map(first.put.map((item) => [item.key, item]));
-  const gone = new Set(first.removed);
+  const removedKeys = new Set(first.removed);
   for (const key of removed) {
     items.delete(key);
-    gone.add(key);
+    removedKeys.add(key);
   }
   for (const item of put) {
     items.set(item.key, item);
-    gone.delete(item.key);
+    removedKeys.delete(item.key);
   }
-  return { put: [...items.values()], removed: [...gone] };
+  return { put: [...items.values()], removed: [...removedKeys] };
 }

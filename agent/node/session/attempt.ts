@@ -44,13 +44,13 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   const { cache, managers } = deps;
   const ended = Promise.withResolvers<SessionEnd>();
   let session: OpenSession | undefined;
-  let isOver = false;
+  let hasEnded = false;
   let isRelayed = false;
-  let early: (() => void)[] = [];
+  let buffered: (() => void)[] = [];
 
   const end = (cause: EndCause) => {
-    if (isOver) return;
-    isOver = true;
+    if (hasEnded) return;
+    hasEnded = true;
     session?.heartbeats.stop();
     clearTimeout(completeTimer);
     if (session) deps.onEnd();
@@ -66,20 +66,20 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   );
 
   /**
-   * Runs `act` if the notification belongs to this session. Notifications that arrive before the `session-open`
+   * Runs `handle` if the notification belongs to this session. Notifications that arrive before the `session-open`
    * response are buffered, because the session ID is not known yet.
    */
-  const inSession = (sessionId: string | undefined, act: () => void) => {
+  const inSession = (sessionId: string | undefined, handle: () => void) => {
     const run = () => {
-      if (!session || isOver) return;
-      if (sessionId === undefined || session.sessionId === sessionId) act();
+      if (!session || hasEnded) return;
+      if (sessionId === undefined || session.sessionId === sessionId) handle();
     };
     if (session) run();
-    else if (early.length < EARLY_NOTES_MAX) early.push(run);
+    else if (buffered.length < EARLY_NOTES_MAX) buffered.push(run);
     else end({ reason: "too many notifications arrived before the session opened" });
   };
   const generations = followGenerations({
-    holding: cache,
+    cache,
     unpack: deps.unpack ?? unpackUpdate,
     deliver: (message, generation) => {
       clearTimeout(completeTimer);
@@ -90,7 +90,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
       }
       // The acknowledgement is a one-way message. Losing it is harmless: the leader just waits until its timeout.
       deps.onAssignments(message, () => {
-        if (!session || isOver) return;
+        if (!session || hasEnded) return;
         connection.note("assignments-applied", { sessionId: session.sessionId, generation });
       });
     },
@@ -111,7 +111,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
     const response = await connection.request("session-open", params, {
       timeoutMs: OPEN_TIMEOUT_MS,
     });
-    if (isOver) return;
+    if (hasEnded) return;
     const { sessionId } = response;
     isRelayed = response.isRelayed === true;
     const heartbeats = createHeartbeats({
@@ -127,8 +127,8 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
     });
     session = { sessionId, connection, heartbeats, end };
     deps.onOpen(session, response);
-    for (const run of early) run();
-    early = [];
+    for (const run of buffered) run();
+    buffered = [];
     deps.onReady();
   };
 

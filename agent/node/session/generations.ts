@@ -25,18 +25,18 @@ export type Generations = {
  * must end.
  */
 export function followGenerations(options: {
-  holding: AssignmentCache;
+  cache: AssignmentCache;
   unpack(step: Uint8Array): SharedUpdate | undefined;
   deliver(message: AssignmentsMessage, generation: number): void;
   onGap(reason: string): void;
 }): Generations {
-  const { holding, deliver, onGap } = options;
+  const { cache, deliver, onGap } = options;
   let generation = 0;
   /**
    * Set while messages from the leader are outstanding. `generation` is the last sequence number received, and
    * `sinceMs` is when the wait for the next message began.
    */
-  let behind: { generation: number; sinceMs: number } | undefined;
+  let waitingSince: { generation: number; sinceMs: number } | undefined;
   return {
     take: (message) => {
       if (message.generation <= generation) return;
@@ -48,7 +48,7 @@ export function followGenerations(options: {
         return;
       }
       generation = message.generation;
-      deliver(holding.take(message), generation);
+      deliver(cache.take(message), generation);
     },
     step: (step) => {
       const update = options.unpack(step);
@@ -56,7 +56,7 @@ export function followGenerations(options: {
         onGap("failed to decode a cluster update from the leader");
         return;
       }
-      const message = holding.step(update, generation + 1);
+      const message = cache.step(update, generation + 1);
       if (message === "gap") {
         onGap("missed a cluster update from the leader");
         return;
@@ -67,10 +67,10 @@ export function followGenerations(options: {
     // A large message may still be in flight on a slow link, so end the session only if nothing at all arrives for
     // LOST_AFTER_MS.
     sent: (last) => {
-      if (generation >= last) behind = undefined;
-      else if (behind?.generation !== generation)
-        behind = { generation, sinceMs: performance.now() };
-      else if (performance.now() - behind.sinceMs >= LOST_AFTER_MS) {
+      if (generation >= last) waitingSince = undefined;
+      else if (waitingSince?.generation !== generation)
+        waitingSince = { generation, sinceMs: performance.now() };
+      else if (performance.now() - waitingSince.sinceMs >= LOST_AFTER_MS) {
         onGap(
           `the leader sent update ${generation + 1}, but it did not arrive within ${LOST_AFTER_MS} ms`,
         );

@@ -42,7 +42,7 @@ export function createHeartbeats(options: {
   connection: RpcConnection;
   sessionId: string;
   isQuiet: boolean;
-  onAnswer(answer: RpcMethods["heartbeat"]["result"]): void;
+  onAnswer(response: RpcMethods["heartbeat"]["result"]): void;
   onFailure(error: ClusterError): void;
 }): Heartbeats {
   const { connection, sessionId } = options;
@@ -51,9 +51,9 @@ export function createHeartbeats(options: {
   let isProbing = false;
   let isStopped = false;
 
-  const send = async (answerMs: number) => {
+  const send = async (timeoutMsMax: number) => {
     try {
-      const timeoutMs = Math.min(periodMs * HEARTBEAT_UNANSWERED_MAX, answerMs);
+      const timeoutMs = Math.min(periodMs * HEARTBEAT_UNANSWERED_MAX, timeoutMsMax);
       options.onAnswer(await connection.request("heartbeat", { sessionId }, { timeoutMs }));
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -62,8 +62,11 @@ export function createHeartbeats(options: {
   };
 
   return {
-    every: (wantedMs) => {
-      const next = Math.min(Math.max(wantedMs, HEARTBEAT_PERIOD_MS_MIN), HEARTBEAT_PERIOD_MS_MAX);
+    every: (requestedMs) => {
+      const next = Math.min(
+        Math.max(requestedMs, HEARTBEAT_PERIOD_MS_MIN),
+        HEARTBEAT_PERIOD_MS_MAX,
+      );
       if (next === periodMs || isStopped) return;
       periodMs = next;
       if (options.isQuiet) connection.setTick(sessionKeepaliveMs(next));

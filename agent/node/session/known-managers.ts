@@ -10,14 +10,15 @@ const MANAGERS_MAX = 64;
 export type KnownManagers = {
   learn(managers: ManagerAddress[]): void;
   /** Updates the known managers and the Raft member list (`named`) from a leader's response. */
-  learnNamed(answer: Pick<RpcMethods["heartbeat"]["result"], "managers" | "named">): void;
+  learnNamed(response: Pick<RpcMethods["heartbeat"]["result"], "managers" | "named">): void;
   /**
-   * Returns the next manager, round robin. The addresses `justAsked` and `avoided` are used only if there is no other.
+   * Returns the next manager, round robin. The address `justTried` and those in `avoided` are used only if there is no
+   * other.
    */
-  next(justAsked?: string, avoided?: ReadonlySet<string>): ManagerAddress | undefined;
+  next(justTried?: string, avoided?: ReadonlySet<string>): ManagerAddress | undefined;
 };
 
-export function createKnownManagers(ports: {
+export function createKnownManagers(deps: {
   /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   onManagers(managers: ManagerAddress[]): void;
@@ -28,11 +29,11 @@ export function createKnownManagers(ports: {
    * The manager address that the round robin returned last. Following a redirect does not change it, because a manager
    * that redirects to a dead leader would then be retried forever.
    */
-  let triedLast: string | undefined;
+  let lastTried: string | undefined;
   const learn = (managers: ManagerAddress[]) => {
     if (managers.length === 0 || isSame(managers, learned)) return;
     learned = managers.slice(0, MANAGERS_MAX);
-    ports.onManagers(learned);
+    deps.onManagers(learned);
   };
   return {
     learn,
@@ -43,26 +44,26 @@ export function createKnownManagers(ports: {
       const nodeIds = managers.slice(0, MANAGERS_MAX).map(({ nodeId }) => nodeId);
       // Version 0.1.0 does not send the Raft index (`asOf`) of its manager list. Treat such a list as the newest until
       // the next response.
-      ports.onNamed?.(named ?? { nodeIds, asOf: Number.MAX_SAFE_INTEGER });
+      deps.onNamed?.(named ?? { nodeIds, asOf: Number.MAX_SAFE_INTEGER });
     },
-    next: (justAsked, avoided) => {
-      const all = [...learned, ...ports.managers()];
+    next: (justTried, avoided) => {
+      const all = [...learned, ...deps.managers()];
       const known = all.filter(
-        (one, at) => all.findIndex((other) => other.addr === one.addr) === at,
+        (manager, index) => all.findIndex((other) => other.addr === manager.addr) === index,
       );
-      const last = known.findIndex((manager) => manager.addr === triedLast);
-      const inTurn = [...known.slice(last + 1), ...known.slice(0, last + 1)];
-      const others = inTurn.filter(({ addr }) => addr !== justAsked);
-      const next = others.find(({ addr }) => !avoided?.has(addr)) ?? others[0] ?? inTurn[0];
-      triedLast = next?.addr;
+      const last = known.findIndex((manager) => manager.addr === lastTried);
+      const rotated = [...known.slice(last + 1), ...known.slice(0, last + 1)];
+      const others = rotated.filter(({ addr }) => addr !== justTried);
+      const next = others.find(({ addr }) => !avoided?.has(addr)) ?? others[0] ?? rotated[0];
+      lastTried = next?.addr;
       return next;
     },
   };
 }
 
-function isSame(one: ManagerAddress[], other: ManagerAddress[]): boolean {
+function isSame(a: ManagerAddress[], b: ManagerAddress[]): boolean {
   return (
-    one.length === other.length &&
-    one.every((m, at) => m.nodeId === other[at]?.nodeId && m.addr === other[at]?.addr)
+    a.length === b.length &&
+    a.every((m, index) => m.nodeId === b[index]?.nodeId && m.addr === b[index]?.addr)
   );
 }

@@ -24,7 +24,7 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
    * The leader that last redirected this node to a relay. A relay is a follower that forwards the session to the
    * leader.
    */
-  let sentBy: ManagerAddress | undefined;
+  let redirectedBy: ManagerAddress | undefined;
   /** The follower that relayed the last session to the leader. It is tried again before the other managers. */
   let relay: ManagerAddress | undefined;
   let needsDirectSession = false;
@@ -60,13 +60,13 @@ export function createLeaderSearch(managers: Pick<KnownManagers, "next">) {
         failures = 0;
         redirects = 0;
         needsDirectSession = false;
-      } else if (sentBy) needsDirectSession = true;
-      leader = end.leader ?? (needsDirectSession ? sentBy : undefined);
-      sentBy = end.isSentToRelay ? target : undefined;
-      if (sentBy && leader && unreachable.has(leader.addr)) {
+      } else if (redirectedBy) needsDirectSession = true;
+      leader = end.leader ?? (needsDirectSession ? redirectedBy : undefined);
+      redirectedBy = end.isSentToRelay ? target : undefined;
+      if (redirectedBy && leader && unreachable.has(leader.addr)) {
         needsDirectSession = true;
-        leader = sentBy;
-        sentBy = undefined;
+        leader = redirectedBy;
+        redirectedBy = undefined;
       }
       if (leader && redirects < REDIRECTS_MAX) {
         redirects++;

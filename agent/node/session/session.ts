@@ -100,7 +100,7 @@ export type Session = {
 
 type CurrentSession = OpenSession & { manager: ManagerAddress };
 
-export function startSession(ports: SessionDeps): Session {
+export function startSession(deps: SessionDeps): Session {
   let current: CurrentSession | undefined;
   let isClosed = false;
   /** The connection that is currently being used to open a session. */
@@ -109,9 +109,9 @@ export function startSession(ports: SessionDeps): Session {
   let hinted: ManagerAddress | undefined;
   let descriptionChanges = 0;
   const cache = createAssignmentCache();
-  const managers = createKnownManagers(ports);
+  const managers = createKnownManagers(deps);
   const search = createLeaderSearch(managers);
-  const state = createStateNotifier(ports);
+  const state = createStateNotifier(deps);
   const backOff = createSleep();
   const reports = createStatusReports<CurrentSession>({
     current: () => current,
@@ -119,7 +119,7 @@ export function startSession(ports: SessionDeps): Session {
       if (isSessionLost(error)) session.end(causeOf(error));
     },
     onFull: (reason) => current?.end({ reason }),
-    onRefused: (taskId, reason) => ports.onStatusRefused?.(taskId, reason),
+    onRefused: (taskId, reason) => deps.onStatusRefused?.(taskId, reason),
     crash,
   });
 
@@ -127,15 +127,15 @@ export function startSession(ports: SessionDeps): Session {
     startAttempt(connection, {
       cache,
       managers,
-      unpack: ports.unpack,
-      onAssignments: ports.onAssignments,
+      unpack: deps.unpack,
+      onAssignments: deps.onAssignments,
       onOpen: (session, response) => {
         assert(!current, "a node must not have two open sessions");
         current = { ...session, manager };
         managers.learnNamed(response);
-        if (response.level !== undefined) ports.onLevel?.(response.level);
+        if (response.level !== undefined) deps.onLevel?.(response.level);
         session.heartbeats.every(response.heartbeatPeriodMs);
-        state.tell("connected");
+        state.notify("connected");
       },
       onReady: () => reports.begin(),
       onEnd: () => {
@@ -145,9 +145,9 @@ export function startSession(ports: SessionDeps): Session {
 
   const runSession = async (target: ManagerAddress): Promise<SessionEnd> => {
     const changesSeen = descriptionChanges;
-    const description = await ports.description();
+    const description = await deps.description();
     search.unreachable.add(target.addr);
-    const connection = await ports.connect(target.addr);
+    const connection = await deps.connect(target.addr);
     search.unreachable.delete(target.addr);
     dialed = connection;
     const attempt = attemptOn(connection, target);
@@ -162,9 +162,9 @@ export function startSession(ports: SessionDeps): Session {
         hinted = undefined;
         await attempt.open({
           description,
-          ...addressParams(ports, connection),
+          ...addressParams(deps, connection),
           mayBeQuiet: true,
-          ...(ports.mayBeRelayed && !search.needsDirectSession() ? { mayBeRelayed: true } : {}),
+          ...(deps.mayBeRelayed && !search.needsDirectSession() ? { mayBeRelayed: true } : {}),
           ...cache.begin(),
         });
       }
@@ -185,10 +185,10 @@ export function startSession(ports: SessionDeps): Session {
         ? runSession(target).catch(failedAttempt)
         : Promise.resolve(NO_MANAGER));
       if (isClosed) return;
-      state.tell("disconnected", end.reason, isRejection(end));
+      state.notify("disconnected", end.reason, isRejection(end));
       const delayMs = search.record(target, end);
       if (delayMs !== undefined && !hinted)
-        await backOff.sleep(withJitterMs(delayMs, ports.random.next()));
+        await backOff.sleep(withJitterMs(delayMs, deps.random.next()));
       if (isClosed) return;
     }
   };
@@ -273,24 +273,24 @@ function createSleep() {
  * Calls `onState` when the session's state changes, skipping repeats, and wakes the callers that wait for a session to
  * open.
  */
-function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
-  let told: { state: SessionState; reason: string | undefined } = {
+function createStateNotifier(deps: Pick<SessionDeps, "onState">) {
+  let lastState: { state: SessionState; reason: string | undefined } = {
     state: "disconnected",
     reason: undefined,
   };
   const waiters = new Set<() => void>();
   return {
-    tell: (state: SessionState, reason?: string, isRejected = false) => {
-      if (told.state === state && told.reason === reason) return;
-      told = { state, reason };
+    notify: (state: SessionState, reason?: string, isRejected = false) => {
+      if (lastState.state === state && lastState.reason === reason) return;
+      lastState = { state, reason };
       if (state === "connected") for (const resolve of waiters) resolve();
-      ports.onState(state, reason, isRejected);
+      deps.onState(state, reason, isRejected);
     },
     /**
      * Records why the session was closed, for callers that are still waiting for it to open. Does not call `onState`.
      */
     close: (reason: string) => {
-      told = { state: "disconnected", reason };
+      lastState = { state: "disconnected", reason };
     },
     /** Resolves when the next session opens. */
     connected: (timeoutMs: number) =>
@@ -305,7 +305,7 @@ function createStateNotifier(ports: Pick<SessionDeps, "onState">) {
           reject(
             new ClusterError(
               "deadline",
-              `Failed to open a session with the leader within ${timeoutMs} ms: ${told.reason ?? "still connecting"}`,
+              `Failed to open a session with the leader within ${timeoutMs} ms: ${lastState.reason ?? "still connecting"}`,
               { retry: "later" },
             ),
           );

@@ -32,9 +32,9 @@ export async function sendShutdownNotice(options: {
   const ask = createAskManagers({ pool: () => pool, isStopping: () => false });
   try {
     // Report an upgrade as a restart with an extra flag, because older leaders do not know the "upgrades" reason.
-    const word =
+    const params =
       farewell === "upgrades" ? { farewell: "restarts" as const, isUpgrade: true } : { farewell };
-    await ask("farewell", word, NOTICE_TIMEOUT_MS, managers);
+    await ask("farewell", params, NOTICE_TIMEOUT_MS, managers);
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     log.info({ err: error.message }, "Failed to notify the leader that this agent is stopping");
@@ -49,10 +49,10 @@ export async function reasonToStop(
   log: Pick<Logger, "warn">,
   timeoutMs = SYSTEMD_TIMEOUT_MS,
 ): Promise<ShutdownReason> {
-  const program = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });
-  if (program === null) return "restarts";
+  const systemctl = Bun.which("systemctl", { PATH: process.env["PATH"] ?? "" });
+  if (systemctl === null) return "restarts";
   for (let attempt = 1; attempt <= SYSTEMD_ATTEMPTS; attempt += 1) {
-    const child = Bun.spawn([program, "is-system-running"], {
+    const child = Bun.spawn([systemctl, "is-system-running"], {
       stdout: "pipe",
       stderr: "ignore",
       timeout: timeoutMs,

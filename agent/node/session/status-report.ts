@@ -33,7 +33,7 @@ export type StatusReports = {
 };
 
 /** Creates the queue of task status reports. Reports are sent over the session that `current` returns. */
-export function createStatusReports<S extends ReportedSession>(ports: {
+export function createStatusReports<S extends ReportedSession>(deps: {
   current(): S | undefined;
   /** Called when a report fails, which may mean that the session is gone. */
   onLost(session: S, error: ClusterError): void;
@@ -43,34 +43,34 @@ export function createStatusReports<S extends ReportedSession>(ports: {
   onRefused(taskId: string, reason: string): void;
   crash(error: unknown): void;
 }): StatusReports {
-  const waiting = new Map<string, TaskStatus>();
+  const queued = new Map<string, TaskStatus>();
   /**
-   * The session whose leader must still be told that it has received every task's status. It is set once all statuses
-   * are queued. The report that empties the queue then carries the `hasToldAll` flag.
+   * The session in which the leader still expects to hear that it has every task's status. Set once all statuses are
+   * queued. The report that empties the queue then carries the `hasToldAll` flag.
    */
-  let toldAllTo: S | undefined;
+  let fullReportSession: S | undefined;
   let timer: Timer | undefined;
   let isReporting = false;
   let batchMax = REPORT_BATCH_MAX;
-  const isDue = (session: S) => waiting.size > 0 || toldAllTo === session;
+  const isDue = (session: S) => queued.size > 0 || fullReportSession === session;
 
-  const plan = (delayMs: number) => {
-    const session = ports.current();
+  const schedule = (delayMs: number) => {
+    const session = deps.current();
     if (isReporting || !session || !isDue(session)) return;
     if (timer !== undefined && delayMs > 0) return;
     clearTimeout(timer);
     timer = setTimeout(() => {
       timer = undefined;
-      report().catch(ports.crash);
+      report().catch(deps.crash);
     }, delayMs);
   };
 
   const report = async () => {
-    const session = ports.current();
+    const session = deps.current();
     if (!session || isReporting || !isDue(session)) return;
     isReporting = true;
-    const batch = [...waiting.entries()].slice(0, batchMax);
-    const hasToldAll = toldAllTo === session && batch.length === waiting.size;
+    const batch = [...queued.entries()].slice(0, batchMax);
+    const hasToldAll = fullReportSession === session && batch.length === queued.size;
     const { sessionId } = session;
     const statuses = batch.map(([taskId, status]) => ({ taskId, status }));
     let delayMs = 0;
@@ -81,7 +81,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
         { timeoutMs: REPORT_TIMEOUT_MS },
       );
       forget(batch);
-      if (hasToldAll) toldAllTo = undefined;
+      if (hasToldAll) fullReportSession = undefined;
       batchMax = REPORT_BATCH_MAX;
     } catch (error) {
       if (!(error instanceof ClusterError)) throw error;
@@ -89,13 +89,13 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     } finally {
       isReporting = false;
     }
-    plan(waiting.size >= REPORT_BATCH_MAX ? delayMs : Math.max(delayMs, REPORT_DELAY_MS));
+    schedule(queued.size >= REPORT_BATCH_MAX ? delayMs : Math.max(delayMs, REPORT_DELAY_MS));
   };
 
   /** Removes a batch of statuses from the queue. A task whose status has been replaced by a newer one stays queued. */
   const forget = (batch: readonly [string, TaskStatus][]) => {
     for (const [taskId, status] of batch) {
-      if (waiting.get(taskId) === status) waiting.delete(taskId);
+      if (queued.get(taskId) === status) queued.delete(taskId);
     }
   };
 
@@ -106,7 +106,7 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     error: ClusterError,
   ): number => {
     if (error.code !== "invalid-argument") {
-      ports.onLost(session, error);
+      deps.onLost(session, error);
       return REPORT_RETRY_MS;
     }
     // Halve the batch until the malformed status is isolated, so that it does not block the others.
@@ -114,31 +114,31 @@ export function createStatusReports<S extends ReportedSession>(ports: {
     else {
       forget(batch);
       batchMax = REPORT_BATCH_MAX;
-      ports.onRefused(batch[0]?.[0] ?? "", error.message);
+      deps.onRefused(batch[0]?.[0] ?? "", error.message);
     }
     return 0;
   };
 
   return {
     add: (statuses, areAll) => {
-      if (areAll) toldAllTo = ports.current();
+      if (areAll) fullReportSession = deps.current();
       for (const { taskId, status } of statuses) {
         // Reinsert, so that the map stays ordered from oldest to newest.
-        waiting.delete(taskId);
-        waiting.set(taskId, status);
+        queued.delete(taskId);
+        queued.set(taskId, status);
       }
-      if (waiting.size > STATUSES_MAX) {
-        for (const taskId of [...waiting.keys()].slice(0, waiting.size - STATUSES_MAX)) {
-          waiting.delete(taskId);
+      if (queued.size > STATUSES_MAX) {
+        for (const taskId of [...queued.keys()].slice(0, queued.size - STATUSES_MAX)) {
+          queued.delete(taskId);
         }
-        ports.onFull(`more than ${STATUSES_MAX} task statuses are queued`);
+        deps.onFull(`more than ${STATUSES_MAX} task statuses are queued`);
       }
-      plan(waiting.size >= REPORT_BATCH_MAX ? 0 : REPORT_DELAY_MS);
+      schedule(queued.size >= REPORT_BATCH_MAX ? 0 : REPORT_DELAY_MS);
     },
-    begin: () => plan(REPORT_DELAY_MS),
+    begin: () => schedule(REPORT_DELAY_MS),
     stop: () => {
       clearTimeout(timer);
-      waiting.clear();
+      queued.clear();
     },
   };
 }

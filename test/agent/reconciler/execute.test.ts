@@ -70,7 +70,7 @@ function setUp(task: Task, failure?: Error) {
     run: (step: EngineStep, container?: ObservedContainer) =>
       executeStep(ports, {
         step,
-        wanted,
+        desired: wanted,
         container,
         signal: abort.signal,
         platform: { architecture: "x86_64", os: "linux" },

@@ -672,7 +672,7 @@ function startNode(
     networks: createDockerNetworks(docker, 1_500),
     files: createTaskFiles(join(engine.dir, "tasks")),
     // Record statuses from the store, which sees them all. The output has only the latest status of each batch.
-    journal: {
+    store: {
       ...journal,
       putRecord: (taskId, record) => {
         journal.putRecord(taskId, record);

@@ -352,7 +352,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     images: createImages(docker),
     networks: createDockerNetworks(docker, 1_500),
     files: { dirOf: (taskId) => `/run/${taskId}`, write: () => {}, remove: () => {} },
-    journal: openSimJournal(host.journal, crashes.pass),
+    store: openSimJournal(host.journal, crashes.pass),
     probes: host.engine.probes,
     // Simulated containers have no processes, and so no open ports.
     readOpenPorts: () => undefined,
