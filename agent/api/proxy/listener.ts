@@ -28,11 +28,11 @@ export type ApiProxy = {
 /** Creates the proxy. The caller must make the returned `server` listen. */
 export function createApiProxy(options: ProxyUpstreams, limits?: Partial<ClientLimits>): ApiProxy {
   const clients = new Map<net.Socket, ServedClient>();
-  const room = createConnectionLimiter(limits);
+  const limiter = createConnectionLimiter(limits);
   const server = net.createServer({ allowHalfOpen: true }, (client) => {
     client.on("close", () => clients.delete(client));
     destroyWhenGone(client);
-    clients.set(client, serveClient(client, options, room));
+    clients.set(client, serveClient(client, options, limiter));
   });
   return {
     server,
@@ -60,13 +60,13 @@ export async function startApiProxy(
   const { socketPath } = options;
   if (!isOnStandby(socketPath)) await removeStaleSocket(socketPath);
   const gid = process.getuid?.() === 0 ? await dockerGroupId() : undefined;
-  const front = createApiProxy(options, options.limits);
+  const proxy = createApiProxy(options, options.limits);
   // Bind another path and rename it, so that clients find the standby socket or this one at every moment.
   const boundPath = `${socketPath}.new`;
   rmSync(boundPath, { force: true });
   await new Promise<void>((resolve, reject) => {
-    front.server.once("error", reject);
-    front.server.listen(boundPath, resolve);
+    proxy.server.once("error", reject);
+    proxy.server.listen(boundPath, resolve);
   });
   // The socket is safe until its group and mode are set here, because the usual umask lets only root connect. Do not
   // use `await` below: a connection could then be served before the caller has started the upstream servers.
@@ -74,21 +74,21 @@ export async function startApiProxy(
   chmodSync(boundPath, SOCKET_MODE);
   renameSync(boundPath, socketPath);
   return {
-    fd: fdOf(front.server),
+    fd: fdOf(proxy.server),
     close: async () => {
       switchToStandby(socketPath);
-      await front.close();
+      await proxy.close();
     },
   };
 }
 
 async function removeStaleSocket(path: string): Promise<void> {
-  const found = await lstat(path).catch(ignoreMissing);
-  if (!found) return;
+  const stats = await lstat(path).catch(ignoreMissing);
+  if (!stats) return;
   // Remove an empty directory at the path. The engine creates one if a container bind-mounts the socket while the
   // socket is missing.
-  if (found.isDirectory()) await rmdir(path).catch(() => undefined);
-  else if (found.isSocket()) {
+  if (stats.isDirectory()) await rmdir(path).catch(() => undefined);
+  else if (stats.isSocket()) {
     if (await isServed(path)) {
       throw new ClusterError(
         "in-use",
