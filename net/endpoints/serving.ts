@@ -72,8 +72,19 @@ export function createReadinessOverrides(): ReadinessOverrides {
   let wasConnected = false;
 
   /** Presumes that tasks are still ready if the managers have only lost contact with their nodes. */
-  const presumeReady = (table: MeshTable, told: ReadonlyMap<string, EndpointEntry>) => {
+  const presumeReady = (
+    table: MeshTable,
+    told: ReadonlyMap<string, EndpointEntry>,
+    isComplete: boolean,
+  ) => {
+    // The managers list a ready task only on a node that they are in contact with, so they know best about its others.
+    const connected = new Set<NodeId>();
+    for (const [key, known] of table.endpoints) {
+      const entry = told.get(key) ?? overrides.get(key)?.told ?? (isComplete ? undefined : known);
+      if (entry?.isReady && entry.serviceId !== "") connected.add(entry.nodeId);
+    }
     for (const [key, entry] of told) {
+      if (connected.has(entry.nodeId)) continue;
       const known = table.endpoints.get(key);
       if (entry.isReady || entry.serviceId === "" || !known?.isReady || overrides.has(key))
         continue;
@@ -109,7 +120,7 @@ export function createReadinessOverrides(): ReadinessOverrides {
       if (!isFirst && overrides.size === 0) return change;
       const sent = new Map<string, EndpointEntry>();
       for (const { key, kind, body } of change.put) if (kind === "endpoint") sent.set(key, body);
-      if (isFirst) presumeReady(table, sent);
+      if (isFirst) presumeReady(table, sent, change.isComplete);
       isConnected = true;
       wasConnected = true;
       if (overrides.size === 0) return change;

@@ -144,6 +144,15 @@ describe.each([
     expect(table.ready()).toEqual(["a1", "db1"]);
   });
 
+  test("after a short interruption, a local task that the managers know to have exited is not ready", () => {
+    const a2 = endpoint("a2", "a");
+    const table = aTable();
+    table.managersTell([a1, a2, b1], true);
+    table.managersLost();
+    table.managersTell([endpoint("a1", "a", false), ...(isComplete ? [a2, b1] : [])], isComplete);
+    expect(table.ready()).toEqual(["a2", "b1"]);
+  });
+
   test("after an agent start, a local task that may have stopped gives way to a ready one", () => {
     const table = aTable(a1, b1);
     table.managersTell([endpoint("a1", "a", false), b1], isComplete);
