@@ -2,6 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { installDockerUser, takeResults, useContext } from "./systemd-docker-user.ts";
+import { waitFor } from "./lab.ts";
 import { describeSystemdLab, type SystemdHost } from "./systemd-lab.ts";
 
 const REBOOTS = IS_FULL ? 10 : 1;
@@ -55,6 +56,18 @@ describeSystemdLab("units that use Docker", { hosts: SETUPS.length }, (lab) => {
     const init = await host.tryRun(["timeout", "20", "docker", "swarm", "init"]);
     expect(init.stderr).toContain("the shoal agent is not running on this host");
     await host.run(["systemctl", "start", "shoal"]);
+    expect(await host.run(["docker", "node", "ls", "--format={{.Hostname}}"])).toBe("h1");
+  });
+
+  test("an agent that crashes and then fails to start leaves the engine reachable", async () => {
+    const host = lab().host(1);
+    host.writeFile("/etc/shoal/agent.env", "SHOAL_MESH_BACKEND=invalid\n");
+    await host.run(["systemctl", "kill", "--signal=KILL", "--kill-whom=main", "shoal"]);
+    const restarts = ["systemctl", "show", "--value", "--property=NRestarts", "shoal"];
+    await waitFor("a restart", async () => Number(await host.run(restarts)) > 0);
+    expect(await host.run(["docker", "ps", "--format={{.Names}}"])).toBe("plain");
+    host.writeFile("/etc/shoal/agent.env", "");
+    // The request waits for the next restart.
     expect(await host.run(["docker", "node", "ls", "--format={{.Hostname}}"])).toBe("h1");
   });
 

@@ -62,3 +62,8 @@ test("any error opening a namespace is a ClusterError and leaks no descriptor", 
   }
   expect(openFiles()).toBe(before);
 });
+
+test("a socket that cannot be opened is reported with the kernel's error", () => {
+  // Protocol numbers end at 31.
+  expect(() => openNetlink(99)).toThrow(/protocol 99.*EPROTONOSUPPORT; check that the kernel/);
+});
