@@ -8,7 +8,7 @@
  *   would drop connections to published ports from other bridges.
  * - Directly after that jump: the same accept rules, if DOCKER-USER has early RETURN rules, as with ufw-docker.
  *   Docker's rules would otherwise drop traffic that the administrator allowed.
- * - Further down in FORWARD, and first in Docker's isolation chain: standby jumps to DOCKER-USER (`standbyCommands`).
+ * - In FORWARD and in Docker's isolation chain: standby rules for the moment without that jump (`standbyCommands`).
  * - In INPUT, if the host filters it: accept rules for DNS from shoal's bridges, for VXLAN (shoal's own rules admit
  *   only peers), for health checks and image layers between nodes, and for IPsec if a network is encrypted.
  * - In OUTPUT, if the host filters it: accept rules for the link-local addresses on shoal's own devices.
@@ -44,6 +44,10 @@ const USER_RULES = [
 ];
 /** Jumps to DOCKER-USER for exactly the packets that USER_RULES accept. */
 const STANDBY_JUMPS = USER_RULES.map((rule) => rule.replace(/ACCEPT$/, USER_CHAIN));
+/** Exempts the same packets from Docker's isolation chain. */
+const ISOLATION_RETURNS = USER_RULES.map((rule) => rule.replace(/ACCEPT$/, "RETURN"));
+/** The rules that count as shoal's in the isolation chain. Jumps and accepts there are always deleted. */
+const ISOLATION_RULES = [...ISOLATION_RETURNS, ...STANDBY_JUMPS, ...USER_RULES];
 const ISOLATION_CHAIN = "DOCKER-ISOLATION-STAGE-1";
 
 /**
@@ -222,34 +226,48 @@ function userChainCommands(chains: Chains): string[][] {
  * inserts it again, each with a separate command. In between, the isolation chain would drop connections to published
  * ports from other bridges, and the FORWARD policy would drop traffic from other nodes and from clients.
  *
- * The standby rules jump to DOCKER-USER instead of accepting, so the administrator's filters still apply. While
- * Docker's jump is first, the packets that they match never reach them, so no filter sees a packet twice.
+ * The standby rules in FORWARD jump to DOCKER-USER instead of accepting, so the administrator's filters still apply.
+ * While Docker's jump is first, the packets that they match never reach them, so no filter sees a packet twice.
+ *
+ * The rules in the isolation chain only return. An administrator may call that chain from DOCKER-USER at any time, and
+ * the kernel would reject a jump back as a loop. No rule can jump to FORWARD, so the jumps there cannot form a loop.
  */
 function standbyCommands(chains: Chains, endsEarly: boolean): string[][] {
   const lines: string[] = [];
+  const forward = chains.get("FORWARD") ?? [];
+  const isolation = chains.get(ISOLATION_CHAIN) ?? [];
+  const hasReturns = !endsEarly && canSkipIsolation(chains);
   // With an early RETURN, FORWARD already has the accept rules, and a second jump would repeat the filters.
   const wanted = endsEarly ? [] : STANDBY_JUMPS;
-  const existing = (chains.get("FORWARD") ?? []).filter((rule) => STANDBY_JUMPS.includes(rule));
-  // The position is not enforced, because Docker inserts the rules of every new bridge ahead of these.
-  if (!Bun.deepEquals(existing, wanted)) {
+  const existing = forward.filter((rule) => STANDBY_JUMPS.includes(rule));
+  // A packet that skips the isolation chain must reach the standby jumps before Docker's accept rules for its bridge.
+  const leading = forward
+    .filter((rule) => rule !== `-j ${USER_CHAIN}` && rule !== `-j ${ISOLATION_CHAIN}`)
+    .slice(0, wanted.length);
+  if (!Bun.deepEquals(existing, wanted) || (hasReturns && !Bun.deepEquals(leading, wanted))) {
     lines.push(...existing.map((rule) => `-D FORWARD ${rule}`));
     lines.push(...wanted.map((rule, position) => `-I FORWARD ${position + 2} ${rule}`));
   }
-  const isolation = chains.get(ISOLATION_CHAIN);
-  // Docker 28 and later, which have DOCKER-FORWARD, do not reorder FORWARD for a new network.
-  if (isolation && !chains.has("DOCKER-FORWARD")) {
-    const first = endsEarly ? [...STANDBY_JUMPS, ...USER_RULES] : STANDBY_JUMPS;
-    const own = isolation.filter(isStandbyRule);
-    if (own.length !== first.length || !Bun.deepEquals(isolation.slice(0, own.length), first)) {
-      lines.push(...own.map((rule) => `-D ${ISOLATION_CHAIN} ${rule}`));
-      lines.push(...first.map((rule, position) => `-I ${ISOLATION_CHAIN} ${position + 1} ${rule}`));
-    }
+  const first = hasReturns ? ISOLATION_RETURNS : [];
+  const own = isolation.filter((rule) => ISOLATION_RULES.includes(rule));
+  if (own.length !== first.length || !Bun.deepEquals(isolation.slice(0, own.length), first)) {
+    lines.push(...own.map((rule) => `-D ${ISOLATION_CHAIN} ${rule}`));
+    lines.push(...first.map((rule, position) => `-I ${ISOLATION_CHAIN} ${position + 1} ${rule}`));
   }
   return lines.map((line) => line.split(" "));
 }
 
-function isStandbyRule(rule: string): boolean {
-  return STANDBY_JUMPS.includes(rule) || USER_RULES.includes(rule);
+/**
+ * Returns true if Docker moves its isolation chain for each new network, and only FORWARD calls that chain. An
+ * administrator who calls it from another chain wants the isolation to apply to shoal's packets too.
+ */
+function canSkipIsolation(chains: Chains): boolean {
+  // Docker 28 and later, which have DOCKER-FORWARD, do not reorder FORWARD for a new network.
+  if (!chains.has(ISOLATION_CHAIN) || chains.has("DOCKER-FORWARD")) return false;
+  return ![...chains].some(
+    ([name, rules]) =>
+      name !== "FORWARD" && rules.some((rule) => rule.endsWith(` ${ISOLATION_CHAIN}`)),
+  );
 }
 
 /** Returns the commands that add the accept rules `ours` to a chain, unless the chain accepts everything anyway. */
@@ -322,7 +340,7 @@ function removalCommands(output: string, ownInputRules: readonly string[]): stri
   return [
     ...remove(USER_CHAIN, USER_RULES),
     ...remove("FORWARD", [...STANDBY_JUMPS, ...USER_RULES]),
-    ...remove(ISOLATION_CHAIN, [...STANDBY_JUMPS, ...USER_RULES]),
+    ...remove(ISOLATION_CHAIN, ISOLATION_RULES),
     ...surplusJumps(chains),
     ...remove("INPUT", ownInputRules),
     ...remove("OUTPUT", OUTPUT_RULES),

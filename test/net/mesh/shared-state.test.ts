@@ -21,6 +21,7 @@ const STANDBY = [
   expect.stringContaining("0x10000000 -j DOCKER-USER"),
 ];
 const engineRule = (bridge: string) => `FORWARD -o ${bridge} -j ACCEPT`;
+const ISOLATION = "DOCKER-ISOLATION-STAGE-1";
 const ADMIN_RULE = "DOCKER-USER -s 203.0.113.9/32 -j DROP";
 
 for (const variant of ["nft", "legacy"] as const) {
@@ -93,6 +94,34 @@ for (const variant of ["nft", "legacy"] as const) {
         expect.stringContaining("0x10000000 -j ACCEPT"),
         "-A DOCKER-USER -j RETURN",
       ]);
+    });
+
+    test("the administrator can call Docker's isolation chain from DOCKER-USER, before or after shoal starts", async () => {
+      await iptables("-N DOCKER-USER", `-N ${ISOLATION}`, "-N admin", `-A admin -j ${ISOLATION}`);
+      for (const target of [ISOLATION, "admin"]) {
+        await iptables(`-I DOCKER-USER -j ${target}`);
+        await repairDuring();
+        expect(await rulesOf(ISOLATION)).toEqual([]);
+        expect(await rulesOf("DOCKER-USER")).toHaveLength(3);
+        await iptables(`-D DOCKER-USER -j ${target}`);
+      }
+      await iptables("-F admin");
+      await repairDuring();
+      expect(await rulesOf(ISOLATION)).toHaveLength(2);
+      await iptables(`-I DOCKER-USER -j ${ISOLATION}`);
+      await repairDuring();
+      expect(await rulesOf(ISOLATION)).toEqual([]);
+    });
+
+    test("a packet that skips the isolation chain meets DOCKER-USER before Docker's accept rules", async () => {
+      await iptables("-N DOCKER-USER", `-N ${ISOLATION}`);
+      await iptables(`-A ${ISOLATION} -m mark --mark 0x10000000/0x10000000 -j DOCKER-USER`);
+      await repairDuring();
+      await iptables(`-I FORWARD 2 -o br1 -j ACCEPT`);
+      await repairDuring();
+      expect(await rulesOf("FORWARD")).toEqual([JUMP, ...STANDBY, `-A ${engineRule("br1")}`]);
+      const aReturn = expect.stringMatching(/-j RETURN$/);
+      expect(await rulesOf(ISOLATION)).toEqual([aReturn, aReturn]);
     });
 
     test("the administrator's accepts of the mesh's ports survive a check and leaving", async () => {

@@ -139,14 +139,15 @@ describe("planFirewall", () => {
     ]);
   });
 
-  test("keeps the standby jumps first in the isolation chain of Docker 27 and earlier", () => {
+  test("keeps the standby returns first in the isolation chain of Docker 27 and earlier", () => {
     const chain = "DOCKER-ISOLATION-STAGE-1";
     const host = ["-P INPUT ACCEPT", "-P FORWARD DROP", "-N DOCKER-USER", `-N ${chain}`];
     const intact = [...host, "-A FORWARD -j DOCKER-USER", ...STANDBY, ...THERE];
     const bridge = `-A ${chain} -i br1 ! -o br1 -j DOCKER-ISOLATION-STAGE-2`;
-    const there = JUMPS.map((rule) => `-A ${chain} ${rule}`);
-    const insert = JUMPS.map((rule, index) => `-I ${chain} ${index + 1} ${rule}`);
-    const remove = JUMPS.map((rule) => `-D ${chain} ${rule}`);
+    const returns = OURS.map((rule) => rule.replace("ACCEPT", "RETURN"));
+    const there = returns.map((rule) => `-A ${chain} ${rule}`);
+    const insert = returns.map((rule, index) => `-I ${chain} ${index + 1} ${rule}`);
+    const remove = returns.map((rule) => `-D ${chain} ${rule}`);
     expect(plan(text(...intact, bridge))).toEqual(insert);
     expect(plan(text(...intact, ...there, bridge))).toEqual([]);
     expect(plan(text(...intact, bridge, ...there))).toEqual([...remove, ...insert]);
