@@ -93,7 +93,14 @@ export type FirewalldZone = {
 
 export type PolicyRoutingFact = {
   /** Overlay traffic that a rule of other software routes through the wrong device. */
-  diverted: { traffic: string; device: string; table: string; priority: number }[];
+  diverted: {
+    traffic: string;
+    device: string;
+    table: string;
+    priority: number;
+    /** The priority of a reject rule that keeps the agent from bypassing the table. */
+    rejectPriority?: number;
+  }[];
   /** Routes of other software that cover subnets of overlay networks. */
   overlaps: { route: string; device: string; table: string; networks: string[] }[];
 };

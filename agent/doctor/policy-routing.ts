@@ -1,15 +1,21 @@
 /**
  * Checks the policy routing of VPNs and other software against the overlay networks. The agent keeps overlay traffic
- * out of their tables (net/mesh/plan/vpn-bypass.ts), except for rules with a reserved priority.
+ * out of their tables (net/mesh/plan/vpn-bypass.ts), except for rules with a reserved priority or ahead of a
+ * reject rule.
  */
 import { z } from "zod";
 import { cidrsOverlap } from "../../core/ipv4.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import { isMarked } from "../../core/objects/node.ts";
 import type { RunCommand } from "../../net/mesh/backends/backend.ts";
+import { parseRejectRules } from "../../net/mesh/kernel/observe.ts";
+import { blocksOverlap } from "../../net/mesh/plan/family.ts";
 import {
+  isMeshDevice,
   MESH_DEVICE,
   returnMark,
+  ROUTE_PROTOCOL,
+  RULE_BYPASS_PRIORITY,
   RULE_FIRST_PRIORITY,
   RULE_RESERVED_PRIORITY_MAX,
 } from "../../net/mesh/plan/names.ts";
@@ -18,6 +24,7 @@ import type { NodeFacts, PolicyRoutingFact } from "./facts.ts";
 import { error, ok, warning } from "./report.ts";
 
 const TABLES_MAX = 8;
+const NETWORKS_MAX = 8;
 const NAMES_MAX = 5;
 /** Stands for an external client in a route lookup. No packet is sent to it. */
 const CLIENT_ADDRESS = "192.0.2.1";
@@ -48,15 +55,50 @@ export async function readPolicyRouting(
   const peer = [...table.peers.values()].find(
     (node) => node.nodeId !== table.settings?.nodeId && isMarked(node),
   );
-  const lookups = peer && {
-    "traffic to other nodes": [peer.meshAddress],
-    "replies to clients of other nodes": [CLIENT_ADDRESS, "mark", String(returnMark(peer.index))],
-  };
-  for (const [traffic, words] of Object.entries(lookups ?? {})) {
+  const listing = await run(["ip", "-j", "-4", "rule", "show"]);
+  const rejects = listing.code === 0 ? parseRejectRules(listing.stdout) : [];
+  const rejectsOf = (block: string) =>
+    rejects.filter(({ to }) => to === undefined || blocksOverlap("ipv4", to, block));
+  const lookups = peer
+    ? [
+        {
+          traffic: "traffic to other nodes",
+          words: [peer.meshAddress],
+          barriers: rejectsOf(peer.meshAddress),
+        },
+        {
+          traffic: "replies to clients of other nodes",
+          words: [CLIENT_ADDRESS, "mark", String(returnMark(peer.index))],
+          barriers: rejects.filter(({ priority }) => priority <= RULE_BYPASS_PRIORITY),
+        },
+      ]
+    : [];
+  // A reject rule can prevent the bypass for some networks only, so look up an address in each affected network.
+  const routes =
+    rejects.length > 0
+      ? await ip(routesSchema, "route", "show", "proto", String(ROUTE_PROTOCOL))
+      : [];
+  const affected = routes.filter(({ dst }) => rejectsOf(dst).length > 0);
+  const networkLookups = [...table.networks.values()].flatMap(({ subnet, spec }) => {
+    const address = subnet && affected.find(({ dst }) => blocksOverlap("ipv4", dst, subnet))?.dst;
+    const traffic = `traffic to network ${spec.Name}`;
+    return address ? [{ traffic, words: [address], barriers: rejectsOf(address) }] : [];
+  });
+  for (const { traffic, words, barriers } of [
+    ...lookups,
+    ...networkLookups.slice(0, NETWORKS_MAX),
+  ]) {
     const [route] = await ip(routesSchema, "route", "get", ...words);
     const rule = rules.find(({ name }) => name === (route?.table ?? "main"));
-    if (route?.dev === undefined || route.dev === MESH_DEVICE || !rule) continue;
-    fact.diverted.push({ traffic, device: route.dev, table: rule.name, priority: rule.priority });
+    if (route?.dev === undefined || isMeshDevice(route.dev) || !rule) continue;
+    const barrier = barriers.findLast(({ priority }) => priority >= rule.priority - 1);
+    fact.diverted.push({
+      traffic,
+      device: route.dev,
+      table: rule.name,
+      priority: rule.priority,
+      ...(barrier ? { rejectPriority: barrier.priority } : {}),
+    });
   }
 
   const names = new Set(rules.map(({ name }) => name).filter((name) => name !== "main"));
@@ -78,14 +120,16 @@ export async function readPolicyRouting(
 export function checkPolicyRouting({ policyRouting }: NodeFacts): NetFinding[] {
   if (!policyRouting) return [];
   const findings = [
-    ...policyRouting.diverted.map(({ traffic, device, table, priority }) =>
+    ...policyRouting.diverted.map(({ traffic, device, table, priority, rejectPriority }) =>
       error(
         "routing",
         `table ${table}`,
         `the routing rule with priority ${priority} sends ${traffic} to ${device} instead of ${MESH_DEVICE}`,
         priority <= RULE_RESERVED_PRIORITY_MAX
           ? `give the rule a priority above ${RULE_RESERVED_PRIORITY_MAX} (see ip rule), so that the agent can put its own rules first. For wg-quick, take the interface down, wait 5 s and bring it up again`
-          : "the agent moves its own rules ahead within 5 s; if it does not, see this node's mesh check",
+          : rejectPriority !== undefined
+            ? `the agent cannot bypass this rule without skipping the prohibit, blackhole or unreachable rule with priority ${rejectPriority} (see ip rule). Give that rule a priority below ${priority - 1}, or limit it to destinations outside the overlay networks`
+            : "the agent moves its own rules ahead within 5 s; if it does not, see this node's mesh check",
       ),
     ),
     ...policyRouting.overlaps.map(({ route, device, table, networks }) => {
@@ -93,7 +137,7 @@ export function checkPolicyRouting({ policyRouting }: NodeFacts): NetFinding[] {
       return warning(
         "routing",
         route,
-        `the route to ${route} through ${device} (table ${table}) overlaps the overlay networks ${networks.slice(0, NAMES_MAX).join(", ")}${more}; this host cannot reach addresses in those subnets through ${device}`,
+        `the route to ${route} through ${device} (table ${table}) overlaps the overlay networks ${networks.slice(0, NAMES_MAX).join(", ")}${more}; this host cannot reach addresses in those subnets through ${device} while it runs a container on the network`,
         `no action is needed unless hosts behind ${device} use those subnets; if they do, recreate the networks with a --subnet outside ${route}`,
       );
     }),

@@ -55,12 +55,14 @@ export function createKernelReconciler(deps: KernelReconcilerDeps): KernelReconc
   let settledDevices = "";
   /** The policy routing rules of other software, as of the last time that the kernel was read. */
   let foreign: ForeignRulesByFamily = {};
+  /** The host's interfaces from which the VPN bypass rules of the applied plan were computed. */
+  let bypassInterfaces: Interface[] = [];
 
   /** Reads the kernel's routing state, and adapts the plan to the rules of other software. */
-  const observe = async (plan: MeshPlan) => {
+  const observe = async (plan: MeshPlan, interfaces: Interface[]) => {
     const actual = await routing.observe(plan.ipv6 !== undefined);
     foreign = actual.foreign ?? {};
-    return { plan: withVpnBypass(plan, foreign), found: actual };
+    return { plan: withVpnBypass(plan, foreign, interfaces), found: actual };
   };
 
   const applyRouting: typeof routing.apply = async (...args) => {
@@ -79,8 +81,12 @@ export function createKernelReconciler(deps: KernelReconcilerDeps): KernelReconc
       const { plan: desired, found: actual } =
         // The IPv6 rules of other software are unknown until the first IPv6 network.
         applied && !encrypted.isLinkNew && (applied.ipv6 || !plan.ipv6)
-          ? changedRouting(withVpnBypass(applied, foreign), withVpnBypass(plan, foreign))
-          : await observe(plan);
+          ? changedRouting(
+              withVpnBypass(applied, foreign, bypassInterfaces),
+              withVpnBypass(plan, foreign, before),
+            )
+          : await observe(plan, before);
+      bypassInterfaces = before;
       applied = undefined;
       await applyRouting(desired, actual, () => backend.current().apply(plan.filter, plan.filter6));
       await firewall.follow(plan, before);
@@ -100,7 +106,8 @@ export function createKernelReconciler(deps: KernelReconcilerDeps): KernelReconc
     repair: async (plan, before) => {
       const counts: DriftCounts = {};
       const encrypted = await encryption.begin(plan.encryption, before, true);
-      const { plan: desired, found: actual } = await observe(plan);
+      const { plan: desired, found: actual } = await observe(plan, before);
+      bypassInterfaces = before;
       applied = undefined;
       const repaired = await applyRouting(desired, actual, async () => {
         Object.assign(counts, await backend.current().repair());

@@ -129,11 +129,36 @@ describeLab("VPNs and cloud firewalls", { hosts: 3, agents: true, tools: ["wg-qu
     const [overlap] = await untilProblems(lab, ["h2 warning routing 10.0.0.0/8"]);
     expect(overlap?.seen).toMatch(/through tailscale0 .* front \(10\.0\.1\.0\/24\)/);
 
-    // A network that is created later is covered too.
-    await lab.host(1).docker(..."network create -d overlay --subnet 10.9.9.0/24 later".split(" "));
+    // Only addresses that the host routes into the overlay leave the VPN. All others would take the default route.
+    const create = ["network", "create", "-d", "overlay", "--attachable", "--subnet"];
+    await lab.host(1).docker(...create, "10.9.9.0/24", "elsewhere");
+    await lab.host(1).docker(...create, "10.9.8.0/24", "later");
+    await lab.host(2).docker(..."run -d --name visitor --network later lab:latest".split(" "));
     await waitFor("the new subnet to leave the VPN", async () =>
-      (await sh(2, "ip route get 10.9.9.9")).includes("dev eth0"),
+      (await sh(2, "ip route get 10.9.8.200")).includes("dev sh"),
     );
+    for (const address of ["10.9.9.9", "10.255.200.1"]) {
+      expect(await sh(2, `ip route get ${address}`)).toContain("dev tailscale0");
+    }
+    await lab.host(2).docker("rm", "-f", "visitor");
+
+    // The administrator's reject rule stays in force, and the bypass of Tailscale's later rule still works.
+    await sh(2, "ip rule add pref 100 from 192.0.2.7 lookup 200");
+    await sh(2, "ip rule add pref 1000 from 192.168.5.0/24 to 10.0.0.0/8 prohibit");
+    await sh(2, "ip rule add pref 50 lookup 201");
+    await waitFor("the rules to move", async () => /^49:.*fwmark/m.test(await rulesOfH2()));
+    const prohibited = "ip route get 10.0.1.200 from 192.168.5.1 iif eth0 2>&1 || true";
+    expect(await sh(2, prohibited)).toContain("Permission denied");
+    await untilServedWithin(lab, lab.host(2), 4);
+    await sh(2, "for pref in 50 100 1000; do ip rule del pref $pref; done");
+
+    // Behind Tailscale's rule, a reject rule prevents the bypass, and the doctor names it.
+    await sh(2, "ip rule add pref 6000 from 192.168.5.0/24 to 10.0.1.0/24 prohibit");
+    const blocked = await waitFor("the finding", async () =>
+      (await problemsOf(lab)).find(({ seen }) => seen.includes("traffic to network front")),
+    );
+    expect(blocked.fix).toContain("unreachable rule with priority 6000");
+    await sh(2, "ip rule del pref 6000");
     await sh(2, TAILSCALE_DOWN);
     await untilPlainRules();
   });
@@ -147,6 +172,7 @@ describeLab("VPNs and cloud firewalls", { hosts: 3, agents: true, tools: ["wg-qu
     await untilProblems(lab, []);
     // The VPN still carries the host's and the tasks' other traffic.
     expect(await sh(2, `ip route get ${lab.client.address}`)).toContain("dev wg0");
+    expect(await sh(2, "ip route get 10.9.9.9")).toContain("dev wg0");
     const task = await host.engine("ps", "-q", "--filter", "name=web\\.");
     await host.engine("exec", task, "ping", "-c", "1", "-W", "30", VPN_SERVER);
     await host.run(["wg-quick", "down", config]);

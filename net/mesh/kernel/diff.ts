@@ -179,7 +179,7 @@ export function diffRouting(plan: MeshPlan, actual: RoutingState): RoutingSteps 
     desired.rules,
     actual.rules,
     (line) => steps.ip.push(`rule add ${line}`),
-    (key) => steps.ipLast.push(`rule del ${key}`),
+    (key) => removeRule(steps.ipLast, key),
   );
   if (!desired.six && !actual.six) return steps;
   const want = desired.six ?? emptyState6();
@@ -211,7 +211,7 @@ export function diffRouting(plan: MeshPlan, actual: RoutingState): RoutingSteps 
     want.rules,
     have.rules,
     (line) => steps.ip6.push(`rule add ${line}`),
-    (key) => steps.ip6Last.push(`rule del ${key}`),
+    (key) => removeRule(steps.ip6Last, key),
   );
   compare(
     "proxy",
@@ -221,6 +221,12 @@ export function diffRouting(plan: MeshPlan, actual: RoutingState): RoutingSteps 
     (key) => steps.ip6Last.push(`neigh del proxy ${key}`),
   );
   return steps;
+}
+
+/** Adds a rule's removal. A VPN bypass rule must go before its route, or packets would take the default route. */
+function removeRule(commands: string[], line: string): void {
+  if (line.includes(" to ")) commands.unshift(`rule del ${line}`);
+  else commands.push(`rule del ${line}`);
 }
 
 function emptyState6(): RoutingState6 {

@@ -2,7 +2,12 @@
  * Streams kernel link and routing rule events from a long-lived `ip -o monitor`. The events only make repairs faster:
  * the periodic drift check finds the same changes without them.
  */
-import { isBridgeName, isMeshDevice, RULE_FIRST_PRIORITY } from "../plan/names.ts";
+import {
+  isBridgeName,
+  isMeshDevice,
+  NAT_TUNNEL_DEVICE,
+  RULE_FIRST_PRIORITY,
+} from "../plan/names.ts";
 
 export type LinkEvent =
   /** A port on one of shoal's bridges was added or changed. */
@@ -26,13 +31,19 @@ const LINE_BYTES_MAX = 65_536;
 /** Parses a line of `ip -o monitor link rule`. Returns undefined for events that do not affect shoal. */
 export function parseLinkEvent(line: string): LinkEvent | undefined {
   // Shoal's own rules in that range are jumps, so they cause no event.
-  const priority = /^(?:\[[^\]]*\])?(?:Deleted )?(\d+):\t.* lookup /.exec(line)?.[1];
+  const priority =
+    /^(?:\[[^\]]*\])?(?:Deleted )?(\d+):\t.* (?:lookup |prohibit|blackhole|unreachable)/.exec(
+      line,
+    )?.[1];
   if (priority !== undefined)
     return Number(priority) < RULE_FIRST_PRIORITY ? { type: "rule" } : undefined;
   const master = / master (\S+)/.exec(line)?.[1];
   if (master !== undefined && isBridgeName(master)) return { type: "port" };
   const name = /^(?:\[[^\]]*\])?(?:Deleted )?\d+: ([^:@\s]+)/.exec(line)?.[1];
-  if (name !== undefined && (isBridgeName(name) || isMeshDevice(name))) {
+  if (
+    name !== undefined &&
+    (isBridgeName(name) || isMeshDevice(name) || name === NAT_TUNNEL_DEVICE)
+  ) {
     return { type: "device", name };
   }
   return undefined;

@@ -22,7 +22,7 @@ import { neighbourKey6, neighbourLine6, proxyLine, routeLine6 } from "./ipv6-lin
 import { bypassRule } from "../plan/node-plan.ts";
 import { hostBlock } from "../plan/addresses.ts";
 import type { MeshRoute } from "../plan/plan.ts";
-import type { ForeignRules } from "../plan/vpn-bypass.ts";
+import type { ForeignRules, RejectRule } from "../plan/vpn-bypass.ts";
 import { fdbLine, neighbourLine, routeLine, ruleLine } from "./render.ts";
 
 export type Interface = {
@@ -90,6 +90,10 @@ type RuleJson = {
   src?: string;
   dst?: string;
   dstlen?: number;
+  /** Set for rules that reject packets: `prohibit`, `blackhole` or `unreachable`. */
+  action?: string;
+  /** Present if the rule's selectors are inverted. */
+  not?: null;
 };
 /** The fields that shoal's rules can have in `ip -j rule` output. Source: iproute2, ip/iprule.c. */
 const RULE_FIELDS: ReadonlySet<string> = new Set(
@@ -268,17 +272,30 @@ export function parseRules(text: string): Map<string, string> {
 
 /**
  * Parses `ip -j rule` into the position of other software's rules that could route overlay traffic. Returns undefined
- * if there are none. Rules that reject packets do not count, so an administrator's early `prohibit` stays in force.
+ * if there are none.
  */
 export function parseForeignRules(text: string): ForeignRules | undefined {
   const rules = parseList<RuleJson>(text);
   const isLocal = ({ table }: RuleJson) => table === "local" || table === "255";
-  const first = rules.find((rule) => {
+  const lookups = rules.flatMap((rule) => {
     const { priority = 0, table } = rule;
     const isAhead = priority > RULE_RESERVED_PRIORITY_MAX && priority < RULE_FIRST_PRIORITY;
-    return isAhead && table !== undefined && !isLocal(rule);
-  })?.priority;
-  return first === undefined ? undefined : { first, local: rules.find(isLocal)?.priority ?? 0 };
+    return isAhead && table !== undefined && !isLocal(rule) ? [priority] : [];
+  });
+  if (lookups.length === 0) return undefined;
+  return { lookups, rejects: parseRejectRules(text), local: rules.find(isLocal)?.priority ?? 0 };
+}
+
+/**
+ * Parses `ip -j rule` into the reject rules that a jump to shoal's rules could skip. Only the destination selector is
+ * kept, because overlay traffic can have any source, mark, device or port.
+ */
+export function parseRejectRules(text: string): RejectRule[] {
+  return parseList<RuleJson>(text).flatMap(({ priority = 0, action, not, dst, dstlen }) => {
+    if (action === undefined || priority >= RULE_OVERLAY_PRIORITY) return [];
+    if (dst === undefined || not !== undefined) return [{ priority }];
+    return [{ priority, to: dstlen === undefined ? dst : `${dst}/${dstlen}` }];
+  });
 }
 
 function lineOfRule(entry: RuleJson & { priority: number }): string {

@@ -113,6 +113,13 @@ function parseRange(family: Family, text: string): { first: bigint; last: bigint
   return { first, last: first + size - 1n };
 }
 
+/** Returns true if two addresses or CIDR blocks have an address in common. Malformed input overlaps nothing. */
+export function blocksOverlap(family: Family, a: string, b: string): boolean {
+  const [left, right] = [parseRange(family, a), parseRange(family, b)];
+  if (!left || !right) return false;
+  return left.first <= right.last && right.first <= left.last;
+}
+
 /**
  * Merges addresses and blocks into the fewest CIDR blocks that cover the same addresses. Malformed input is skipped.
  */
