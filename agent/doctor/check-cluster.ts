@@ -14,7 +14,6 @@ import { isInBlock, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 import type { NetFinding, NetNodeReport } from "../../net/rpc/methods.ts";
 import { nodeName } from "../specs/request/lookup.ts";
 import { partitionedNetworks } from "../specs/validate/partitioned-networks.ts";
-import { isMapped } from "../../net/mesh/plan/nat-tunnel-plan.ts";
 import { error, ok, warning } from "./report.ts";
 
 const POOL_WARNING = 0.8;
@@ -196,9 +195,9 @@ export function checkDataPath(
   const block = parseIpv4Block(`${node.dataPathAddr}/${prefixLength}`);
   const value = parseIpv4(addr);
   if (!block || value === undefined) return [];
-  const { publicAddr, behind } = node.description ?? {};
+  const { publicAddr, behind, isMapped } = node.description ?? {};
   const isUnreachableManager = node.spec.Role === "manager" && node.managerAddr === undefined;
-  const usesPublicAddr = addr === publicAddr || isMapped(node.description ?? {});
+  const usesPublicAddr = addr === publicAddr || isMapped;
   if (usesPublicAddr && !(behind && isUnreachableManager)) {
     const seen = `${node.dataPathAddr} serves the node's own network; nodes behind NAT dial ${publicAddr}`;
     return [ok("data path", hostname, seen)];

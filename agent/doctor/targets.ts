@@ -6,7 +6,12 @@ import type { EndpointEntry, Peer } from "../../core/dispatcher/assignment.ts";
 import { isEncrypted } from "../../core/objects/network.ts";
 import { isMarked } from "../../core/objects/node.ts";
 import { bridgeName, encryptedProbeAddress } from "../../net/mesh/plan/names.ts";
-import { isMapped, pathTo, usesNatTunnel } from "../../net/mesh/plan/nat-tunnel-plan.ts";
+import {
+  mappedNodes,
+  type NodeLocation,
+  pathTo,
+  usesNatTunnel,
+} from "../../net/mesh/plan/nat-tunnel-plan.ts";
 import { publishAddressOf } from "../../net/mesh/plan/plan.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import type {
@@ -57,13 +62,14 @@ export function chooseTargets(
   const table = encryption?.lack === undefined ? told : withoutEncrypted(told);
   const hostnames = new Map(all.map((peer) => [peer.nodeId, peer.hostname || peer.nodeId]));
   const nameOf = (nodeId: string) => hostnames.get(nodeId) ?? nodeId;
+  const mapped = mappedNodes(told);
   const target = (peer: Peer): PeerTarget => ({
     nodeId: peer.nodeId,
     hostname: nameOf(peer.nodeId),
     dataPathAddr: peer.dataPathAddr,
     ...(peer.publicAddr === undefined ? {} : { publicAddr: peer.publicAddr }),
     meshAddress: peer.meshAddress,
-    ...natSideOf(me, peer),
+    ...natSideOf(me, peer, mapped),
     ...(isMarked(peer) ? {} : { hidesClients: true as const }),
     // Encrypted packets cannot cross NAT, so such peers are not probed. `checkPartitionedNetworks` reports the affected
     // networks.
@@ -107,12 +113,16 @@ function mayBeEncrypted(me: Peer | undefined, peer: Peer): boolean {
   return me !== undefined && peer !== me && canEncrypt(peer) && !usesNatTunnel(me, peer);
 }
 
-function natSideOf(me: Peer | undefined, peer: Peer): Pick<PeerTarget, "translation"> {
+function natSideOf(
+  me: Peer | undefined,
+  peer: Peer,
+  mapped: readonly NodeLocation[],
+): Pick<PeerTarget, "translation"> {
   if (!me || me === peer) return {};
-  const path = pathTo(me, peer);
+  const path = pathTo(me, peer, mapped);
   if (path === "dial") return { translation: "here" };
   if (path === "listen") return { translation: "there" };
-  if (path === "direct" && (isMapped(me) || isMapped(peer))) return { translation: "mapped" };
+  if (path === "direct" && (me.isMapped || peer.isMapped)) return { translation: "mapped" };
   return me.behind && peer.behind ? { translation: "both" } : {};
 }
 

@@ -56,6 +56,16 @@ export function localAddresses(
   };
 }
 
+/** Returns the address fields of the node's description. `advertiseAddr` is undefined outside a cluster. */
+export function describeAddresses(
+  advertiseAddr: string | undefined,
+  interfaces = networkInterfaces(),
+): Pick<NodeDescription, "addresses4" | "addresses6" | "isMapped"> {
+  const [host] = advertiseAddr?.split(":") ?? [];
+  const isMapped = host !== undefined && !isLocalAddress(host, interfaces);
+  return { ...localAddresses(interfaces), ...(isMapped ? { isMapped } : {}) };
+}
+
 const LINK_LOCAL = /^(?:fe[89ab]|169\.254\.)/i;
 
 /**
@@ -76,10 +86,10 @@ export function orNothing<T>(read: () => T): T | undefined {
  */
 const ADDRESSES_CHECK_MS = 15_000;
 
-/** Calls `onChange` whenever the result of `localAddresses` changes. */
+/** Calls `onChange` whenever the result of `read`, by default `localAddresses`, changes. */
 export function watchAddresses(
   onChange: () => void,
-  options: { periodMs?: number; read?: typeof localAddresses } = {},
+  options: { periodMs?: number; read?: () => object } = {},
 ): { stop(): void } {
   const read = () => JSON.stringify(orNothing(options.read ?? localAddresses));
   let known = read();
@@ -230,8 +240,8 @@ export function chooseAddresses(
 }
 
 /** Returns true if any interface of this host has the address, including loopback and container bridges. */
-export function isLocalAddress(address: string): boolean {
-  const all = Object.values(networkInterfaces()).flatMap((list) => list ?? []);
+export function isLocalAddress(address: string, interfaces = networkInterfaces()): boolean {
+  const all = Object.values(interfaces).flatMap((list) => list ?? []);
   return address.startsWith("127.") || all.some((own) => own.address === address);
 }
 

@@ -249,13 +249,19 @@ function withNatInfo(
 
 /** Records which NAT tunnel handshake the node supports, and the second address at which its tunnel can be dialed. */
 function withTunnelInfo(
-  { hasNoiseTunnel: _claimed, publicAddr: _claimedToo, ...description }: NodeDescription,
+  { hasNoiseTunnel: _claimed, publicAddr: _claimedToo, isMapped, ...description }: NodeDescription,
   session: { level: number; dataPathAddr: string; advertiseAddr: string },
 ): NodeDescription {
   if (session.level < NOISE_TUNNEL_LEVEL) return description;
   const [host = ""] = session.advertiseAddr.split(":");
   const isSecond = isIpv4(host) && !host.startsWith("127.") && host !== session.dataPathAddr;
-  return { ...description, hasNoiseTunnel: true, ...(isSecond ? { publicAddr: host } : {}) };
+  if (!isSecond) return { ...description, hasNoiseTunnel: true };
+  return {
+    ...description,
+    hasNoiseTunnel: true,
+    publicAddr: host,
+    ...(isMapped ? { isMapped } : {}),
+  };
 }
 
 function sendShared(

@@ -12,7 +12,7 @@ import { readCertificate, tlsInfo } from "../../net/pki/read.ts";
 import { savePki } from "../../net/pki/store.ts";
 import { createPool } from "../../net/rpc/pool.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "../../net/rpc/relay.ts";
-import { localAddresses, orNothing } from "../host/address.ts";
+import { describeAddresses, orNothing } from "../host/address.ts";
 import { saveIdentity } from "../host/identity.ts";
 import { serveOver } from "../logs/legacy-notes.ts";
 import { serveLogs } from "../logs/protocol.ts";
@@ -171,9 +171,9 @@ function nodeFiles({ dataDir, lock, vault, reseal }: NodeHost): NodeFiles {
   };
 }
 
-async function describe({ options: { log } }: NodeHost, { local, tls }: Member) {
+async function describe({ options: { log } }: NodeHost, { identity, local, tls }: Member) {
   const description = await local.describe();
-  const addresses = orNothing(localAddresses);
+  const addresses = orNothing(() => describeAddresses(identity.advertiseAddr));
   if (!addresses) {
     throw new ClusterError(
       "unavailable",

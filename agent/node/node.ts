@@ -13,7 +13,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { isUnsupportedFormatError } from "../../core/other-format.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { loadPki } from "../../net/pki/store.ts";
-import { watchAddresses } from "../host/address.ts";
+import { describeAddresses, watchAddresses } from "../host/address.ts";
 import { loadIdentity, removeIdentity, saveIdentity } from "../host/identity.ts";
 import { waitForDiskSpace } from "../manager/manager-disk.ts";
 import { logNodeStates } from "../manager/node-log.ts";
@@ -35,7 +35,7 @@ import {
 import { followAddress, withAddress } from "./lifecycle/own-address.ts";
 import type { ApiDeps, InitRequest } from "./lifecycle/node-api.ts";
 import { ALREADY_IN_SWARM } from "./lifecycle/errors.ts";
-import { managerOf, type LockedState } from "./lifecycle/state.ts";
+import { identityOf, managerOf, type LockedState } from "./lifecycle/state.ts";
 import { notReadyReason } from "./lifecycle/status.ts";
 import { sweepNode } from "./local/sweep.ts";
 
@@ -77,7 +77,9 @@ export function createNode(options: NodeOptions): Node {
     },
     log: options.log.child({ component: "nodes" }),
   });
-  const addressWatch = watchAddresses(() => sessionOf(now)?.descriptionChanged());
+  const addressWatch = watchAddresses(() => sessionOf(now)?.descriptionChanged(), {
+    read: () => describeAddresses(identityOf(now.state)?.advertiseAddr),
+  });
   // Follow changes of the host's IP address automatically, unless the user set `--advertise-addr`.
   const addressFollower = options.advertiseAddr ? undefined : followAddress(life);
   const enter = <T>(step: () => Promise<T>): Promise<T> =>

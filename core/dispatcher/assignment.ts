@@ -38,6 +38,8 @@ export type Peer = {
   hasNoiseTunnel?: true;
   /** The node's advertised address, if it differs from `dataPathAddr`. */
   publicAddr?: string;
+  /** True if none of the node's interfaces has `publicAddr`. */
+  isMapped?: true;
   /** The node's key state for encrypted overlay networks. Absent while the cluster has no encrypted network. */
   encryption?: NodeEncryption;
   /** The value of the node's `shoal.site` label, which names a location whose nodes share a WAN link. */

@@ -238,7 +238,13 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
   // Do not announce a node before its first session: only then is its address checked for conflicts
   // (`findAddressConflict` in sessions.ts).
   if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
-  const { addresses4 = [], addresses6 = [], hasNoiseTunnel, publicAddr } = node.description;
+  const {
+    addresses4 = [],
+    addresses6 = [],
+    hasNoiseTunnel,
+    publicAddr,
+    isMapped,
+  } = node.description;
   const others4 = addresses4.filter((address) => address !== node.dataPathAddr);
   return {
     key: `peer/${node.id}`,
@@ -254,6 +260,7 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
       ...(node.description.behind === undefined ? {} : { behind: node.description.behind }),
       ...(hasNoiseTunnel ? { hasNoiseTunnel } : {}),
       ...(publicAddr ? { publicAddr } : {}),
+      ...(isMapped ? { isMapped } : {}),
       ...(node.encryption ? { encryption: node.encryption } : {}),
       ...(node.spec.Labels[SITE_LABEL] ? { site: node.spec.Labels[SITE_LABEL] } : {}),
     },

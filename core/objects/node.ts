@@ -67,6 +67,11 @@ export type NodeDescription = {
   /** Set by the leader: the node's advertised address, if it differs from its data path address. */
   publicAddr?: string;
   /**
+   * True if the node reports that none of its interfaces has `publicAddr`. `addresses4` cannot show this, because it
+   * omits some interfaces and has a maximum length.
+   */
+  isMapped?: boolean;
+  /**
    * The kinds of store object that the node's version supports (KNOWN_KINDS). Only kinds added after version 0.1.0 are
    * listed. Not in the Docker API.
    */

@@ -21,8 +21,11 @@ const RELAY_TIMEOUT_MS = 5_000;
 const RELAY_MARKER = 0xf0;
 const RELAY_HEADER_BYTES = 3;
 
-export function sendThroughRelay(state: TunnelState, peer: PeerState, packet: Buffer): void {
-  sendWithHeader(state, chooseRelay(state, peer), peer.index, packet);
+/** Sends the packet through a relay. Returns false if no relay has a live session. */
+export function sendThroughRelay(state: TunnelState, peer: PeerState, packet: Buffer): boolean {
+  const session = chooseRelay(state, peer);
+  sendWithHeader(state, session, peer.index, packet);
+  return session !== undefined;
 }
 
 /** Delivers a decrypted packet to the host, or relays it if it is addressed to another node. */

@@ -67,6 +67,8 @@ export type Session = {
   createdMs: number;
   receivedMs: number;
   sentMs: number;
+  /** When the dialer sent its last periodic keepalive. */
+  keepaliveMs: number;
   expiresMs: number;
   /** True if the legacy handshake produced the keys. */
   isLegacy: boolean;
@@ -137,6 +139,7 @@ export function createSession(
     createdMs: nowMs,
     receivedMs: nowMs,
     sentMs: nowMs,
+    keepaliveMs: nowMs,
     expiresMs: nowMs + SESSION_LIFETIME_MS,
     isLegacy,
   };

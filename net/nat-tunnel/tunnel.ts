@@ -80,8 +80,10 @@ export function createNatTunnel(deps: TunnelDeps): NatTunnel {
       const peer = state.peers.get(index);
       if (!peer) return;
       const { session, mayBeRelayed } = peer;
-      if (session && (!mayBeRelayed || isAlive(state, session))) sendPacket(state, session, packet);
-      else if (mayBeRelayed) sendThroughRelay(state, peer, packet);
+      const needsRelay = mayBeRelayed && !(session && isAlive(state, session));
+      if (needsRelay && sendThroughRelay(state, peer, packet)) return;
+      // A session that has timed out may still work in this direction, so it is better than dropping the packet.
+      if (session) sendPacket(state, session, packet);
     },
     fromNet: (data, from) => receive(state, handshakes, data, from),
     tick: () => {
@@ -93,15 +95,23 @@ export function createNatTunnel(deps: TunnelDeps): NatTunnel {
       }
       for (const peer of state.peers.values()) {
         const { session } = peer;
-        if (peer.place && session && nowMs - session.sentMs >= KEEPALIVE_MS) {
-          sendPacket(state, session, KEEPALIVE);
-        }
+        if (!peer.place || !session || !needsKeepalive(session, nowMs)) continue;
+        session.keepaliveMs = nowMs;
+        sendPacket(state, session, KEEPALIVE);
       }
       handshakes.tick();
     },
     open: () => liveSessions().map(({ peer }) => peer.index),
     legacy: () => liveSessions().flatMap(({ peer, isLegacy }) => (isLegacy ? [peer.index] : [])),
   };
+}
+
+/**
+ * Returns true if either direction has been idle for the keepalive interval. The listener answers only keepalives, so a
+ * dialer with one-way traffic needs them to learn that the session is alive.
+ */
+function needsKeepalive({ sentMs, receivedMs, keepaliveMs }: Session, nowMs: number): boolean {
+  return nowMs - Math.min(sentMs, Math.max(receivedMs, keepaliveMs)) >= KEEPALIVE_MS;
 }
 
 function replacePeers(

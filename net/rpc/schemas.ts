@@ -113,6 +113,7 @@ const description = z
     isLetThrough: z.boolean().exactOptional(),
     hasNoiseTunnel: z.boolean().exactOptional(),
     publicAddr: shortText.exactOptional(),
+    isMapped: z.boolean().exactOptional(),
   } satisfies Fields<NodeDescription>)
   .transform(boundDescription);
 

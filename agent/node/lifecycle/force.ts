@@ -14,7 +14,7 @@ import { finishForce } from "./first-steps.ts";
 import { type Lifecycle, updateIdentity } from "./context.ts";
 import { startManaging, stayInRaft, stopManaging } from "./managing.ts";
 import type { NodeHost } from "./node-host.ts";
-import { withAddress } from "./own-address.ts";
+import { withAddress, withDataPath } from "./own-address.ts";
 import type { InitRequest } from "./node-api.ts";
 import { rebuild } from "./rebuilding.ts";
 import { writeLogFromState } from "../backup/restore.ts";
@@ -143,12 +143,13 @@ function forcedStart({ identity }: Member) {
 /**
  * Returns a copy of the identity that marks `--force-new-cluster` as pending and lists the `former` managers as
  * evicted.
- * @throws {ClusterError} with code `invalid-argument` if the advertise address is invalid.
+ * @throws {ClusterError} with code `invalid-argument` if the advertised or data path address is invalid.
  */
 function forcedIdentity(identity: Identity, request: InitRequest, former: NodeId[]): Identity {
   const formerManagers = new Set([...(identity.formerManagers ?? []), ...former]);
+  const moved = request.AdvertiseAddr ? withAddress(identity, request.AdvertiseAddr) : identity;
   return {
-    ...(request.AdvertiseAddr ? withAddress(identity, request.AdvertiseAddr) : identity),
+    ...(request.DataPathAddr ? withDataPath(moved, request.DataPathAddr) : moved),
     isForcePending: true,
     named: { nodeIds: [], asOf: 0 },
     formerManagers: [...formerManagers].slice(-FORMER_MANAGERS_MAX),

@@ -62,6 +62,20 @@ export function withAddress(
 }
 
 /**
+ * Returns the identity with a new data path address, given as an address or an interface name.
+ * @throws {ClusterError} `invalid-argument` if it is neither.
+ */
+export function withDataPath(
+  identity: Identity,
+  DataPathAddr: string,
+  interfaces: Interfaces = localInterfaces(),
+): Identity {
+  const { dataPathDevice: _, ...rest } = identity;
+  const request = { AdvertiseAddr: identity.advertiseAddr, DataPathAddr };
+  return { ...rest, dataPathAddr: chooseAddresses(request, interfaces).dataPath };
+}
+
+/**
  * Updates the node's stored addresses to the host's current addresses. Returns the same object if nothing changed. An
  * address is kept if it never belonged to a local interface, such as the public address of a NAT gateway.
  */

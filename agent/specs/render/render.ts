@@ -73,6 +73,7 @@ export function renderNode(node: NodeObject, raft: RaftStatus | undefined): Json
     isLetThrough: _isLetThrough,
     hasNoiseTunnel: _hasNoiseTunnel,
     publicAddr: _publicAddr,
+    isMapped: _isMapped,
     firewall: _firewall,
     engineOutage: _engineOutage,
     shutdown: _shutdown,

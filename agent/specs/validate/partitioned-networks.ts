@@ -24,7 +24,7 @@ export function partitionedNetworks(view: ClusterView): PartitionedNetwork[] {
     const node = view.node(task.nodeId);
     if (!node || !mayServe(node)) continue;
     // Nodes that differ only in their identity and host number choose the same paths.
-    const { nodeId: _nodeId, addresses4: _addresses4, dataPathAddr, ...location } = sideOf(node);
+    const { nodeId: _nodeId, dataPathAddr, ...location } = sideOf(node);
     const side = JSON.stringify([location, dataPathAddr.split(".")[0]]);
     for (const { networkId } of task.networks ?? []) sides.get(networkId)?.set(side, node);
   }
@@ -52,12 +52,12 @@ function findSeparatedPair(nodes: readonly NodeObject[]): NodeObject[] | undefin
 }
 
 function sideOf({ id, dataPathAddr, description, spec }: NodeObject): NodeLocation {
-  const { behind, publicAddr, hasNoiseTunnel, addresses4 = [] } = description ?? {};
+  const { behind, publicAddr, hasNoiseTunnel, isMapped } = description ?? {};
   const site = spec.Labels[SITE_LABEL];
   return {
     nodeId: id,
     dataPathAddr,
-    addresses4,
+    ...(isMapped ? { isMapped } : {}),
     ...(behind === undefined ? {} : { behind }),
     ...(publicAddr === undefined ? {} : { publicAddr }),
     ...(hasNoiseTunnel ? { hasNoiseTunnel } : {}),

@@ -52,7 +52,7 @@ export type NatTunnelPlanPeer = {
 /** The fields of a node that decide whether it is reached through the NAT tunnel. */
 export type NodeLocation = Pick<
   Peer,
-  "nodeId" | "dataPathAddr" | "addresses4" | "behind" | "site" | "publicAddr" | "hasNoiseTunnel"
+  "nodeId" | "dataPathAddr" | "isMapped" | "behind" | "site" | "publicAddr" | "hasNoiseTunnel"
 >;
 
 /** How a node reaches a peer: by VXLAN, by a tunnel that it dials or that the peer dials, or through a relay. */
@@ -77,16 +77,28 @@ export function withReachableAddress(self: Peer, peer: Peer): Peer {
 }
 
 export function usesNatTunnel(self: NodeLocation, peer: NodeLocation): boolean {
-  return pathTo(self, peer) !== "direct";
+  return pathTo(self, peer, []) !== "direct";
 }
 
-/** Chooses the path. Both nodes compute it, so a pair with an older node must follow that version's rules. */
-export function pathTo(self: NodeLocation, peer: NodeLocation): Path {
+/** Returns the cluster's nodes that have a mapped public address. */
+export function mappedNodes(table: Pick<MeshTable, "peers">): NodeLocation[] {
+  return [...table.peers.values()].filter(({ isMapped }) => isMapped);
+}
+
+/**
+ * Chooses the path. Both nodes compute it, so a pair with an older node must follow that version's rules. `mapped` is
+ * the result of `mappedNodes`, and affects only which node dials.
+ */
+export function pathTo(
+  self: NodeLocation,
+  peer: NodeLocation,
+  mapped: readonly NodeLocation[],
+): Path {
   // The NAT status is unknown if the node runs 0.1.0 or has not yet connected to a newer leader.
   if (self.behind === undefined || peer.behind === undefined) return "direct";
   if (self.nodeId === peer.nodeId) return "direct";
-  if (self.hasNoiseTunnel && peer.hasNoiseTunnel && (isMapped(self) || isMapped(peer))) {
-    return mappedPath(self, peer);
+  if (self.hasNoiseTunnel && peer.hasNoiseTunnel && (self.isMapped || peer.isMapped)) {
+    return mappedPath(self, peer, mapped);
   }
   if (self.behind === "") return peer.behind === "" ? "direct" : "listen";
   if (peer.behind === "") return "dial";
@@ -94,12 +106,19 @@ export function pathTo(self: NodeLocation, peer: NodeLocation): Path {
 }
 
 /** Chooses the path between two nodes of which at least one has a mapped public address. */
-function mappedPath(self: NodeLocation, peer: NodeLocation): Path {
-  if (isSameSite(self, peer) ?? seemsSameNetwork(self, peer)) return "direct";
+function mappedPath(self: NodeLocation, peer: NodeLocation, mapped: readonly NodeLocation[]): Path {
+  if (isSameNetwork(self, peer)) return "direct";
+  // A private address alone does not make a node unreachable: in an intranet, the outside of a NAT is private too.
+  const isInside = (node: NodeLocation) =>
+    mapped.some((other) => isGateway(other, node) && isSameNetwork(other, node));
   // The node that is harder to reach dials. A mapped address may forward only the cluster's TCP port.
-  const rank = (node: NodeLocation) => (isMapped(node) ? 1 : node.behind ? 0 : 2);
+  const rank = (node: NodeLocation) => (node.isMapped ? 1 : node.behind || isInside(node) ? 0 : 2);
   const isDialer = rank(self) === rank(peer) ? self.nodeId < peer.nodeId : rank(self) < rank(peer);
   return isDialer ? "dial" : "listen";
+}
+
+function isSameNetwork(self: NodeLocation, peer: NodeLocation): boolean {
+  return isSameSite(self, peer) ?? seemsSameNetwork(self, peer);
 }
 
 /** Guesses whether two nodes share a private network. Site labels override the guess. */
@@ -110,16 +129,8 @@ function seemsSameNetwork(self: NodeLocation, peer: NodeLocation): boolean {
   return privateRangeOf(self) === privateRangeOf(peer);
 }
 
-/** Returns true if the node advertises an address that none of its interfaces has. */
-export function isMapped({
-  publicAddr,
-  addresses4 = [],
-}: Pick<Peer, "publicAddr" | "addresses4">): boolean {
-  return publicAddr !== undefined && !addresses4.includes(publicAddr);
-}
-
 function isListener(node: NodeLocation): boolean {
-  return !node.behind || isMapped(node);
+  return !node.behind || node.isMapped === true;
 }
 
 function privateRangeOf({ dataPathAddr }: NodeLocation) {
@@ -150,6 +161,7 @@ export function planNatTunnel(
 ): NatTunnelPlan | undefined {
   if (!peers.some(({ dataPathAddr }) => isNatTunnelAddress(dataPathAddr))) return undefined;
   const known = peers.flatMap(({ nodeId }) => table.peers.get(`peer/${nodeId}`) ?? []);
+  const mapped = mappedNodes(table);
   const hasPublicAddr = [self, ...known].some(({ publicAddr }) => publicAddr !== undefined);
   return {
     nodeId: self.nodeId,
@@ -160,7 +172,7 @@ export function planNatTunnel(
     isHeard: isListener(self),
     peers: known.flatMap((peer): NatTunnelPlanPeer[] => {
       const { nodeId, index, dataPathAddr: address, publicAddr } = peer;
-      const path = pathTo(self, peer);
+      const path = pathTo(self, peer, mapped);
       const dials = path === "dial" || (path === "direct" && isGateway(peer, self));
       const isDialer = path === "listen" || (path === "direct" && isGateway(self, peer));
       if (path === "direct" && !dials && !isDialer) return [];

@@ -191,7 +191,7 @@ describe("cross-node checks", () => {
       { severity: "warning", fix: expect.stringContaining("--data-path-addr 203.0.113.4") },
     ]);
     const { description } = node;
-    const mapped = description && { ...description, publicAddr: "203.0.113.4" };
+    const mapped = description && { ...description, publicAddr: "203.0.113.4", isMapped: true };
     expect(mapped && checkDataPath({ ...node, description: mapped }, "h2", 24)).toMatchObject([
       { severity: "ok", seen: expect.stringContaining("nodes behind NAT dial 203.0.113.4") },
     ]);

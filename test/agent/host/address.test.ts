@@ -4,6 +4,7 @@ import {
   chooseAddresses,
   localAddresses,
   parseHostPort,
+  describeAddresses,
   watchAddresses,
   withLocalDataPath,
 } from "../../../agent/host/address.ts";
@@ -32,6 +33,29 @@ test("localAddresses() excludes container and link-local addresses", () => {
     addresses6: ["2001:db8::4", "2001:db8::5"],
   });
   expect(localAddresses({ eth0: [one("fe80::1")] })).toEqual({});
+});
+
+test("a node is mapped only if no interface at all has its advertised address", () => {
+  const on = (...addresses: string[]) =>
+    addresses.map((address) => ({
+      address,
+      family: "IPv4" as const,
+      internal: false,
+      netmask: "",
+      mac: "",
+      cidr: null,
+    }));
+  const interfaces = {
+    "br-mgmt": on("10.1.0.1"),
+    lo: on("10.3.0.1"),
+    eth0: on(...Array.from({ length: 20 }, (_, n) => `10.2.0.${10 + n}`)),
+  };
+  for (const address of ["10.1.0.1", "10.3.0.1", "10.2.0.29"]) {
+    const { addresses4, isMapped } = describeAddresses(`${address}:2377`, interfaces);
+    expect(addresses4).not.toContain(address);
+    expect(isMapped).toBeUndefined();
+  }
+  expect(describeAddresses("203.0.113.1:2377", interfaces).isMapped).toBe(true);
 });
 
 test("watchAddresses() reports a change once", async () => {

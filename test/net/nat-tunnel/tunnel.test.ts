@@ -155,6 +155,45 @@ test("retries until a broken path is restored", () => {
   expect([outer.open(), inner.open()]).toEqual([[2], [1]]);
 });
 
+test("a dialer that only sends keeps its session alive with one keepalive every 20 s", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7), "in", { mayBeRelayed: true });
+  run();
+  let [keepalives, handshakes] = [0, 0];
+  isDropped = (data) => {
+    if (data.length === 22) keepalives += 1;
+    if (data[0] === 5) handshakes += 1;
+    return false;
+  };
+  for (let n = 0; n < 200; n++) {
+    pass(1, outer, inner);
+    inner.say("out", "syslog");
+    expect(inner.open()).toEqual([1]);
+  }
+  expect(arrived).toHaveLength(200);
+  // Each keepalive is answered.
+  expect({ keepalives, handshakes }).toEqual({ keepalives: 2 * 10, handshakes: 0 });
+});
+
+test("without a relay, a session that receives nothing still sends", () => {
+  const outer = start("out", OUT);
+  const inner = start("in", place(7), "in", { mayBeRelayed: true });
+  run();
+  there.delete(place(7).toString("hex"));
+  let keepalives = 0;
+  isDropped = (data) => {
+    if (data.length === 22) keepalives += 1;
+    return false;
+  };
+  for (let n = 0; n < 100; n++) {
+    pass(1, outer, inner);
+    inner.say("out", "syslog");
+  }
+  expect(inner.open()).toEqual([]);
+  expect(arrived).toHaveLength(100);
+  expect(keepalives).toBe(2 * 5);
+});
+
 test("adds 22 bytes to a packet, so the overlay MTU still fits", () => {
   start("out", OUT);
   const inner = start("in", place(7));

@@ -4,6 +4,7 @@ import {
   followAddress,
   withCurrentAddress,
   withAddress,
+  withDataPath,
   withLocalFallback,
 } from "../../../../agent/node/lifecycle/own-address.ts";
 import type { Identity } from "../../../../agent/node/lifecycle/state.ts";
@@ -54,6 +55,15 @@ test("withAddress() uses a host address everywhere, but a NAT address only for a
     ...was,
     advertiseAddr: "203.0.113.7:2377",
   });
+});
+
+test("a mapped data path address from 0.2.0 changes only on request", () => {
+  const was = identity("203.0.113.7");
+  expect(withAddress(was, "203.0.113.7", NETWORKS)).toBe(was);
+  for (const given of ["10.0.0.9", "lan"]) {
+    expect(withDataPath(was, given, NETWORKS)).toEqual({ ...was, dataPathAddr: "10.0.0.9" });
+  }
+  expect(() => withDataPath(was, "eth9", NETWORKS)).toThrow("eth9");
 });
 
 test("followAddress() adopts a stable new address and reports it once", async () => {

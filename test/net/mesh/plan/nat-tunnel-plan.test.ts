@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Peer } from "../../../../core/dispatcher/assignment.ts";
 import { choosePeers } from "../../../../net/mesh/plan/choices.ts";
-import { pathTo, planNatTunnel } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
+import { pathTo as pathAmong, planNatTunnel } from "../../../../net/mesh/plan/nat-tunnel-plan.ts";
 import { emptyTable } from "../../../../net/endpoints/table.ts";
 
 const peer = (nodeId: string, index: number, more: Partial<Peer> = {}): Peer => ({
@@ -96,7 +96,13 @@ test("sites with different labels reach each other through a public node", () =>
 
 const NEW = { hasNoiseTunnel: true } as const;
 const mapped = (nodeId: string, index: number, more: Partial<Peer> = {}) =>
-  peer(nodeId, index, { ...NEW, behind: "", publicAddr: `203.0.113.${index}`, ...more });
+  peer(nodeId, index, {
+    ...NEW,
+    behind: "",
+    isMapped: true,
+    publicAddr: `203.0.113.${index}`,
+    ...more,
+  });
 const CLOUD = {
   leader: mapped("leader", 11),
   // The leader sees this manager at its public address.
@@ -105,6 +111,8 @@ const CLOUD = {
   edge: peer("edge", 14, { ...NEW, ...SHOP }),
   public: peer("public", 15, { ...NEW, behind: "", dataPathAddr: "192.0.2.15" }),
 };
+
+const pathTo = (self: Peer, other: Peer) => pathAmong(self, other, [CLOUD.leader, CLOUD.follower]);
 
 test.each([
   ["leader", "follower", "direct"],
@@ -145,4 +153,42 @@ test("a host without a public address keeps a session with the mapped nodes, whi
     { nodeId: "edge", isDialer: true, mayBeRelayed: true },
   ]);
   expect(seenBy("leader", peers).plan?.peers.map(({ isDialer }) => isDialer)).toEqual([true, true]);
+});
+
+test.each([
+  ["a", "b"],
+  ["b", "a"],
+])("a private host beside mapped node %s dials mapped node %s in another cloud", (near, far) => {
+  const peers = [
+    mapped(near, 1, { site: "c1" }),
+    mapped(far, 2, { site: "c2", dataPathAddr: "10.9.0.1", behind: "203.0.113.2" }),
+    { ...CLOUD.private, site: "c1" },
+  ];
+  expect(seenBy("private", peers).plan?.peers[1]).toMatchObject({
+    nodeId: far,
+    publicAddr: "203.0.113.2",
+  });
+  const entry = seenBy(far, peers).plan?.peers[1];
+  expect(entry).toMatchObject({ nodeId: "private", isDialer: true });
+  expect(entry?.address).toBeUndefined();
+});
+
+test("a mapped node in an intranet dials the private addresses outside its NAT", () => {
+  const peers = [
+    mapped("shop", 1, { site: "shop", dataPathAddr: "192.168.1.2", publicAddr: "10.0.0.1" }),
+    { ...CLOUD.private, site: "office" },
+  ];
+  expect(seenBy("shop", peers).plan?.peers).toMatchObject([{ address: "10.0.0.13" }]);
+  expect(seenBy("private", peers).plan?.peers).toMatchObject([{ isDialer: true }]);
+});
+
+test("nodes without NAT keep their direct paths, whatever their labels and advertised addresses", () => {
+  const peers = [
+    // The advertised address is on a bridge, so `addresses4` does not list it.
+    peer("bridged", 1, { ...NEW, behind: "", publicAddr: "10.1.0.1", site: "a" }),
+    peer("floating", 2, { ...NEW, behind: "", publicAddr: "203.0.113.2", site: "b" }),
+    { ...CLOUD.private, site: "c" },
+    { ...CLOUD.public, site: "d" },
+  ];
+  for (const { nodeId } of peers) expect(seenBy(nodeId, peers).plan).toBeUndefined();
 });
