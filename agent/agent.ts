@@ -128,13 +128,13 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   const app = createFirstApp(node.api, upgrade);
   const inner = serveApp(app, innerSocketPath);
   const streams = await serveStreams(app, streamSocketPath);
-  const visits = createContainerAudit(() => node.api.nowMs());
+  const audit = createContainerAudit(() => node.api.nowMs());
   const upstreams = {
     innerSocketPath,
     streamSocketPath,
     isManager: () => node.api.localNode().isManager,
     engineSocket: options.engine,
-    choose: createRemoteRouter(node.api, visits),
+    choose: createRemoteRouter(node.api, audit),
   };
   const front = await startApiProxy({
     socketPath: options.socket,
@@ -149,7 +149,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
     front.fd === undefined
       ? undefined
       : outliveAgent({ path: options.socket, fd: front.fd, engine: options.engine }, log);
-  const limits = { node: node.api, visits };
+  const limits = { node: node.api, audit };
   if (tlsListen) tlsFront = superviseTlsListener({ ...tlsListen, upstreams, limits }, log);
   try {
     await node.start();

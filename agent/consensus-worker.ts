@@ -5,4 +5,4 @@ import { startConsensusWorker } from "../core/raft/worker.ts";
 import { snapshotFault } from "../core/store/sqlite-snapshot.ts";
 import { createRaftTransport } from "../net/rpc/raft-transport.ts";
 
-startConsensusWorker({ makeLines: createRaftTransport, snapshotFault });
+startConsensusWorker({ createTransport: createRaftTransport, snapshotFault });

@@ -166,8 +166,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "what was committed counts as applied after a restart",
     simulator: "raft",
     file: "core/raft/log.ts",
-    find: "  log.handedIndex = log.appliedIndex;",
-    replace: "  log.handedIndex = Math.max(log.appliedIndex, stored.commitIndex);",
+    find: "  log.applyingIndex = log.appliedIndex;",
+    replace: "  log.applyingIndex = Math.max(log.appliedIndex, stored.commitIndex);",
   },
   {
     name: "a former member is heard as a leader",
@@ -202,8 +202,8 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a removed member has a say while it is told so",
     simulator: "raft",
     file: "core/raft/peer-filter.ts",
-    find: "  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;",
-    replace: "  if (raft.progress.get(from)?.leaving) return true;",
+    find: "  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.removal) return true;",
+    replace: "  if (raft.progress.get(from)?.removal) return true;",
   },
   {
     name: "a damaged frame is taken",
@@ -332,9 +332,9 @@ export const MUTATIONS: readonly Mutation[] = [
     name: "a read without its barrier",
     simulator: "cluster",
     file: "agent/manager/manager.ts",
-    find: "      const leaderLostMs = await barrier.pass(onStale !== undefined);",
+    find: "      const leaderLostMs = await barrier.wait(onStale !== undefined);",
     replace:
-      "      const leaderLostMs = onStale === undefined ? undefined : await barrier.pass(true);",
+      "      const leaderLostMs = onStale === undefined ? undefined : await barrier.wait(true);",
   },
   {
     name: "a task on a silent node is ended at once",

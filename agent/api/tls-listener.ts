@@ -50,7 +50,7 @@ export type TlsListenerOptions = ApiListen & {
 };
 export type TlsListener = {
   readonly port: number;
-  certificateEnd(): ApiCertificateExpiry;
+  certificateExpiry(): ApiCertificateExpiry;
   close(): Promise<void>;
 };
 
@@ -215,7 +215,7 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
 
   return {
     port,
-    certificateEnd: () => context.end,
+    certificateExpiry: () => context.end,
     close: async () => {
       clearInterval(reload);
       const closed = new Promise<void>((resolve) => server.close(() => resolve()));
@@ -258,7 +258,7 @@ export function superviseTlsListener(
   };
   attempt();
   return {
-    certificateEnd: () => listener?.certificateEnd(),
+    certificateEnd: () => listener?.certificateExpiry(),
     close: async () => {
       isClosed = true;
       clearTimeout(timer);

@@ -8,7 +8,7 @@ import { decode, encode } from "msgpackr";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { KDF_LABELS, SEAL_CONTEXTS } from "../../core/frozen.ts";
-import { FORM_BYTES_MAX } from "../../net/rpc/schemas.ts";
+import { BOOTSTRAP_BYTES_MAX } from "../../net/rpc/schemas.ts";
 
 /** Minimum length of the secret: 32 hex digits are 128 bits. */
 export const SECRET_LENGTH_MIN = 32;
@@ -102,7 +102,7 @@ function seal(
 }
 
 function open({ key }: BootstrapKey, context: string, sealed: Uint8Array): unknown {
-  if (sealed.length < NONCE_BYTES + TAG_BYTES || sealed.length > FORM_BYTES_MAX)
+  if (sealed.length < NONCE_BYTES + TAG_BYTES || sealed.length > BOOTSTRAP_BYTES_MAX)
     throw secretMismatchError();
   const nonce = sealed.subarray(0, NONCE_BYTES);
   const body = sealed.subarray(NONCE_BYTES, sealed.length - TAG_BYTES);

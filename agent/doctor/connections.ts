@@ -47,7 +47,13 @@ export function connectionsOf(
   table: Pick<MeshTable, "services" | "endpoints">,
   flows: readonly Pick<
     Flow,
-    "family" | "replySource" | "asked" | "askedPort" | "protocol" | "isTranslated" | "isOver"
+    | "family"
+    | "replySource"
+    | "destination"
+    | "destinationPort"
+    | "protocol"
+    | "isTranslated"
+    | "isClosed"
   >[],
 ): PortConnections[] {
   const services = new Map([...table.services.values()].map((one) => [one.serviceId, one]));
@@ -63,12 +69,12 @@ export function connectionsOf(
   );
   const counts = new Map<string, PortConnections>();
   for (const flow of flows) {
-    if (flow.isOver || !flow.isTranslated || virtual.has(flow.asked)) continue;
+    if (flow.isClosed || !flow.isTranslated || virtual.has(flow.destination)) continue;
     const endpoint = taskOf.get(flow.replySource);
     const service = endpoint && services.get(endpoint.serviceId);
     const port = service?.ports.find(
       ({ protocol, publishedPort }) =>
-        publishedPort === flow.askedPort && PROTOCOL_NUMBERS[protocol] === flow.protocol,
+        publishedPort === flow.destinationPort && PROTOCOL_NUMBERS[protocol] === flow.protocol,
     );
     if (!endpoint || !port) continue;
     const { publishedPort, protocol } = port;

@@ -80,7 +80,7 @@ export async function openEngineStream(options: EngineStreamOptions): Promise<En
     }
     const found = head.push(bytes, 0);
     if (!found.head) {
-      if (head.heldBytes() > HEAD_BYTES_MAX) {
+      if (head.bufferedBytes() > HEAD_BYTES_MAX) {
         fail("the response headers are too large");
         socket.destroy();
       }

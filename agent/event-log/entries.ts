@@ -9,7 +9,7 @@ import type { Change } from "../../core/store/action.ts";
 import type { EventLogEntry } from "./entry.ts";
 import { createRecent } from "../host/recent.ts";
 import { type ClusterEvent, describeService } from "../manager/cluster-events.ts";
-import { lastingFacts } from "./history.ts";
+import { stateAttributes } from "./history.ts";
 import { withEnumDefaults } from "../specs/render/render.ts";
 import { diffFields, type FieldChange } from "../stacks/diff.ts";
 
@@ -72,7 +72,7 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
  */
 function attributesOf(event: ClusterEvent): Pick<EventLogEntry, "was" | "is"> {
   const { action, attributes, tracked = {} } = event;
-  const is = lastingFacts(tracked);
+  const is = stateAttributes(tracked);
   if (Object.keys(is).length === 0) return {};
   if (action === "create") return { is };
   if (action === "remove") return { was: is };
@@ -163,7 +163,7 @@ function clusterEntry({ id, spec, updatedAtMs }: Cluster, by: string): EventLogE
 
 function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Service): EventLogEntry {
   const was = previousSpec
-    ? { was: lastingFacts(describeService({ spec: previousSpec }).tracked) }
+    ? { was: stateAttributes(describeService({ spec: previousSpec }).tracked) }
     : {};
   const entry = (text: string) => ({
     atMs: updatedAtMs,
@@ -173,7 +173,7 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
     text,
     stack: spec.Labels?.[STACK_LABEL] ?? "",
     ...was,
-    is: lastingFacts(describeService({ spec }).tracked),
+    is: stateAttributes(describeService({ spec }).tracked),
   });
   if (!previousSpec) {
     return entry(

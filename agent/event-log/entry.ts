@@ -1,7 +1,7 @@
 /** The event log's entry type. The browser console imports this file too. */
 import type { UnixMs } from "../../core/ids.ts";
 
-export type Facts = Record<string, string>;
+export type Attributes = Record<string, string>;
 export type EventLogEntry = {
   atMs: UnixMs;
   /** The object type, such as `service`, `task` or `node`. */
@@ -17,8 +17,8 @@ export type EventLogEntry = {
    * change, and is absent for a creation. `is` holds the values after the change, and is absent for a removal. Other
    * object types and entries from older versions have neither field.
    */
-  was?: Facts;
-  is?: Facts;
+  was?: Attributes;
+  is?: Attributes;
   /**
    * The name of the object's stack, or empty if it is in no stack. Absent for nodes, and in entries written by older
    * versions.

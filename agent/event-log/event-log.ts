@@ -30,7 +30,7 @@ const LINES_PER_BATCH = 500;
 
 export type EventLog = {
   /** Writes an entry for each applied state change that is worth logging. */
-  take(changes: readonly Change[]): void;
+  recordChanges(changes: readonly Change[]): void;
   write(entry: EventLogEntry | undefined): void;
   /** Returns the entries in a time range, oldest first. */
   read(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
@@ -112,7 +112,7 @@ export function openEventLog(options: {
 
   return {
     write,
-    take: (changes) => {
+    recordChanges: (changes) => {
       for (const change of changes) write(buildEntry(change));
       for (const entry of buildMoveEntries(changes)) aggregate(entry);
     },

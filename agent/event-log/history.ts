@@ -6,15 +6,15 @@
  */
 import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import type { Facts, EventLogEntry } from "./entry.ts";
+import type { Attributes, EventLogEntry } from "./entry.ts";
 
-export type CurrentObject = { id: string; name: string; facts: Facts };
+export type CurrentObject = { id: string; name: string; facts: Attributes };
 export type HistoricalObject = {
   id: string;
   name: string;
-  was: Facts;
+  was: Attributes;
   /** The current attributes. Absent if the object has been removed. */
-  is?: Facts;
+  is?: Attributes;
   /** Number of event log entries about the object and its tasks since the requested time. */
   changes: number;
   /** The service's last task failure in the hour before the requested time. */
@@ -38,7 +38,7 @@ const STATE_ATTRIBUTES = ["image", "replicas", "state", "availability", "role"];
  * Keeps only the attributes that describe an object's lasting state (such as image and replicas), and drops those that
  * describe progress.
  */
-export function lastingFacts(attributes: Facts): Facts {
+export function stateAttributes(attributes: Attributes): Attributes {
   return Object.fromEntries(
     Object.entries(attributes).filter(([name]) => STATE_ATTRIBUTES.includes(name)),
   );
@@ -120,8 +120,8 @@ function existedAt(
 function attributesAt(
   before: readonly EventLogEntry[],
   after: readonly EventLogEntry[],
-  current: Facts | undefined,
-): Facts {
+  current: Attributes | undefined,
+): Attributes {
   const [next] = after;
   const lastKnown = before.findLast(({ is }) => is !== undefined)?.is;
   return (next ? (next.was ?? lastKnown) : current) ?? {};

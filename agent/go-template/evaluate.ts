@@ -4,7 +4,7 @@
  * Any user who can create a config can make a node execute a template, so steps, depth and output size are limited.
  */
 import { unreachable } from "../../core/assert.ts";
-import { showValue } from "./format.ts";
+import { formatValue } from "./format.ts";
 import { callFunction, FUNCTION_NAMES } from "./functions.ts";
 import { type Node, type Operand, parseTemplate, type Pipe, type Template } from "./parse.ts";
 import {
@@ -130,7 +130,7 @@ class Run {
         const value = this.#evaluate(node.pipe, dot, variables);
         const { variables: targets, offset } = node.pipe;
         if (targets.length === 0)
-          this.#emit(value === null ? "<no value>" : showValue(value), offset);
+          this.#emit(value === null ? "<no value>" : formatValue(value), offset);
         return "on";
       }
       case "template":

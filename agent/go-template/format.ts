@@ -10,13 +10,13 @@ import { ArgumentError, isStruct, TEXT_LENGTH_MAX, typeName, type Value } from "
 const WIDTH_MAX = 1_000_000;
 
 /** Formats a value in Go's default format, as used by `print` and by `{{.Field}}`. */
-export function showValue(value: Value): string {
+export function formatValue(value: Value): string {
   if (value === null) return "<nil>";
   if (value instanceof Map) {
     const entries = [...value].sort(([a], [b]) => (a < b ? -1 : 1));
-    return `map[${entries.map(([key, item]) => `${key}:${showValue(item)}`).join(" ")}]`;
+    return `map[${entries.map(([key, item]) => `${key}:${formatValue(item)}`).join(" ")}]`;
   }
-  if (isStruct(value)) return `{${Object.values(value).map(showValue).join(" ")}}`;
+  if (isStruct(value)) return `{${Object.values(value).map(formatValue).join(" ")}}`;
   return typeof value === "number" ? formatFloat(value, "g") : String(value);
 }
 
@@ -26,7 +26,7 @@ export function print(values: readonly Value[]): string {
   return values
     .map((value, i) => {
       const needsSpace = i > 0 && !isText(value) && !isText(values[i - 1]);
-      return `${needsSpace ? " " : ""}${showValue(value)}`;
+      return `${needsSpace ? " " : ""}${formatValue(value)}`;
     })
     .join("");
 }
@@ -72,7 +72,7 @@ export function printf(format: string, values: readonly Value[]): string {
   const extra = isReordered ? [] : values.slice(next);
   if (extra.length === 0) return text;
   const formatted = extra.map((value) =>
-    value === null ? "<nil>" : `${typeName(value)}=${showValue(value)}`,
+    value === null ? "<nil>" : `${typeName(value)}=${formatValue(value)}`,
   );
   return `${text}%!(EXTRA ${formatted.join(", ")})`;
 }
@@ -97,12 +97,12 @@ function formatWithVerb(verb: Verb, value: Value): string {
         : typeof value === "number"
           ? formatNumber(verb, value)
           : letter === "v" || (letter === "t" && typeof value === "boolean")
-            ? showValue(value)
+            ? formatValue(value)
             : undefined;
   if (formatted !== undefined) return formatted;
   return value === null
     ? `%!${letter}(<nil>)`
-    : `%!${letter}(${typeName(value)}=${showValue(value)})`;
+    : `%!${letter}(${typeName(value)}=${formatValue(value)})`;
 }
 
 function formatString({ flags, precision, letter }: Verb, value: string): string | undefined {

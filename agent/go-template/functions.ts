@@ -2,7 +2,7 @@
  * Go's built-in template functions. `and` and `or` are in evaluate.ts, because they evaluate their arguments lazily.
  * Source: Go text/template/funcs.go.
  */
-import { print, printf, showValue } from "./format.ts";
+import { print, printf, formatValue } from "./format.ts";
 import { ArgumentError, isTrue, typeName, type Value } from "./value.ts";
 
 type TemplateFunction = (args: readonly Value[]) => Value;
@@ -36,7 +36,7 @@ const FUNCTIONS: Readonly<Record<string, Entry>> = {
   index: withArity(1, Infinity, ([value = null, ...keys]) => keys.reduce(indexOne, value)),
   slice: withArity(1, 3, sliceText),
   print: withArity(0, Infinity, print),
-  println: withArity(0, Infinity, (args) => `${args.map(showValue).join(" ")}\n`),
+  println: withArity(0, Infinity, (args) => `${args.map(formatValue).join(" ")}\n`),
   printf: withArity(1, Infinity, ([format, ...values]) => printf(textOf(format), values)),
   html: withArity(0, Infinity, (args) => print(args).replaceAll(/[\0"'&<>]/g, (c) => HTML[c] ?? c)),
   js: withArity(0, Infinity, (args) => escapeForJs(print(args))),

@@ -7,7 +7,7 @@ import { mkdirSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
 import { unsupportedFormatError } from "../../core/other-format.ts";
-import type { NamedManagers } from "../../core/threads/protocol.ts";
+import type { ManagerList } from "../../core/threads/protocol.ts";
 import type { Proposal } from "../../core/store/action.ts";
 import { readText, syncDirectory, writeAtomically } from "../../net/pki/atomic-file.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
@@ -34,7 +34,7 @@ export type NodeIdentity = {
   /** The last known managers, used to reconnect to the cluster. */
   managers: ManagerAddress[];
   /** The IDs of the managers in the Raft group, as last reported by a leader, with the Raft index of that report. */
-  named?: NamedManagers;
+  named?: ManagerList;
   /**
    * On the node that ran `swarm init`: the Raft proposal that creates the initial cluster, node and network objects. It
    * is kept here until it is applied, so that a crash cannot leave the cluster without these objects.

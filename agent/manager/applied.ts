@@ -14,7 +14,7 @@ export type ExpectedOutcome = {
    * stopped first.
    */
   outcome(): Outcome | undefined;
-  seen: Promise<void>;
+  applied: Promise<void>;
   /** Stops waiting for the outcome. */
   forget(): void;
 };
@@ -120,7 +120,7 @@ export function createApplyTracker(options: { onAwaited(isAwaited: boolean): voi
       updateAwaited();
       return {
         outcome: () => outcome,
-        seen,
+        applied: seen,
         forget: () => {
           outcomeWaiters.delete(proposalId);
           updateAwaited();

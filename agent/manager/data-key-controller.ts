@@ -9,7 +9,7 @@ import type { ClusterView } from "../../core/store/view.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { RpcPool } from "../../net/rpc/pool.ts";
 import type { Logger } from "../host/logger.ts";
-import { sealedParts } from "../sealing/cluster-secrets.ts";
+import { sealSecretFields } from "../sealing/cluster-secrets.ts";
 import { planActivation, planKeyAcknowledgement, planReseal } from "../sealing/data-keys.ts";
 import { sealSecret, type Vault } from "../sealing/vault.ts";
 import type { ManagerRpc } from "./manager-handlers.ts";
@@ -35,12 +35,12 @@ export type DataKeyController = {
    * Fetches missing data encryption keys from the other managers. If no manager has a key, the leader creates the first
    * key. Responses are discarded once `isCurrent` returns false.
    */
-  learn(parts: { manager: Manager; rpc: ManagerRpc }, isCurrent: () => boolean): Promise<void>;
+  fetchKeys(parts: { manager: Manager; rpc: ManagerRpc }, isCurrent: () => boolean): Promise<void>;
   /**
    * Encrypts values that are still in plaintext, and runs the next step of a key rotation. Returns the delay in ms
    * until the next call.
    */
-  follow(manager: Manager): Promise<number>;
+  reconcile(manager: Manager): Promise<number>;
 };
 
 export type DataKeyDeps = {
@@ -55,14 +55,14 @@ export type DataKeyDeps = {
 export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
   const { pool, vault, log } = deps;
 
-  const learn: DataKeyController["learn"] = async ({ manager, rpc }, isCurrent) => {
+  const learn: DataKeyController["fetchKeys"] = async ({ manager, rpc }, isCurrent) => {
     if (!vault.isMissingKeys()) return;
     for (const { nodeId, addr } of deps.otherManagers()) {
       if (!vault.isMissingKeys()) break;
       try {
         const limits = { timeoutMs: RPC_TIMEOUT_MS };
         const { keys } = await pool.request(nodeId, addr, "data-keys", {}, limits);
-        if (isCurrent() && vault.learn(keys)) rpc.keysLearned();
+        if (isCurrent() && vault.addKeys(keys)) rpc.keysLearned();
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         log.warn(
@@ -72,7 +72,7 @@ export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
       }
     }
     if (isCurrent() && vault.keys().length === 0 && manager.status().isLeader) {
-      vault.make(Date.now());
+      vault.createKey(Date.now());
       log.info("Created the cluster's first key for encrypting secrets at rest");
     }
   };
@@ -93,7 +93,7 @@ export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
       }
     }
     const cluster = manager.readLocal((view) => view.cluster());
-    const set = cluster && sealedParts(vault, cluster);
+    const set = cluster && sealSecretFields(vault, cluster);
     if (!cluster || !set) return;
     // Do not encrypt the CA key until the other managers have had time to fetch the data key. Otherwise, losing this
     // manager would make the CA key unrecoverable.
@@ -115,7 +115,7 @@ export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
    */
   const advanceRotation = async (manager: Manager): Promise<number> => {
     const dataKeys = manager.readLocal((view) => view.cluster()?.dataKeys);
-    vault.follow(dataKeys);
+    vault.setKeyIds(dataKeys);
     if (!dataKeys) return IDLE_CHECK_MS;
     const propose = async (plan: (view: ClusterView) => StoreAction[], mode?: "each") => {
       const actions = manager.readLocal(plan);
@@ -160,8 +160,8 @@ export function createDataKeyController(deps: DataKeyDeps): DataKeyController {
   };
 
   return {
-    learn,
-    follow: async (manager) => {
+    fetchKeys: learn,
+    reconcile: async (manager) => {
       await sealOldSecrets(manager);
       return advanceRotation(manager);
     },

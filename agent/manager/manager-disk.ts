@@ -50,7 +50,7 @@ export function watchManagerDisk(options: {
         log.info(details, "This manager has enough free disk space again and accepts changes");
       else
         log.error(details, "Disk space is low: this manager rejects changes until space is freed");
-      options.manager()?.useDisk(space);
+      options.manager()?.setDiskSpace(space);
     },
     onCheck: transferLeadershipIfLow,
   });

@@ -12,7 +12,7 @@ import { newId, type NodeId, type RaftIndex } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
 import type { Proposal, StoreAction } from "../../core/store/action.ts";
-import { clusterLevel, FIRST_LEVEL, outdated } from "../../core/store/levels.ts";
+import { clusterLevel, FIRST_LEVEL, outdatedBinaryError } from "../../core/store/levels.ts";
 import { PLAINTEXT_ROWS, sealedRows } from "../../core/store/sqlite-row-form.ts";
 import { openStateReader, type StateReader } from "../../core/store/sqlite-store.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -21,7 +21,7 @@ import {
   type ConsensusInput,
   type ConsensusOutput,
   type MembershipChange,
-  type NamedManagers,
+  type ManagerList,
   PULSE_MS,
   type RaftStatus,
   type StateResponse,
@@ -77,7 +77,7 @@ export type ManagerOptions = {
    */
   lastKnownAddr(nodeId: NodeId): string | undefined;
   /** Returns the Raft members according to the most recent list that this node received from the leader. */
-  namedManagers(): NamedManagers;
+  namedManagers(): ManagerList;
   /** Called when Raft receives a message from a node that is not a known member. */
   onUnknownPeer(nodeId: NodeId): void;
   /**
@@ -149,9 +149,9 @@ export type Manager = {
   /**
    * Call when the leader has sent a new list of managers. The list is then read again from the `namedManagers` option.
    */
-  managersNamed(): void;
+  onManagerListChanged(): void;
   /** Call when the disk space state has changed. */
-  useDisk(space: DiskSpace): void;
+  setDiskSpace(space: DiskSpace): void;
   /** Call when the node's certificate has changed. */
   setTls(tls: TlsIdentity): void;
   /** Reads the locally applied state, which may be stale. */
@@ -174,7 +174,7 @@ export type ManagerWorkers = {
    * The two ends of the message channel between the state and Raft threads. Each thread receives its end in its `init`
    * message.
    */
-  line: { state: MessagePort; consensus: MessagePort };
+  channel: { state: MessagePort; consensus: MessagePort };
   raftDir: string;
   stateDir: string;
   /** Opens the state database for reading on the main thread. Called once both threads are ready. */
@@ -190,7 +190,7 @@ export function startManager(options: ManagerOptions, spawn: SpawnWorker): Promi
   return startManagerWithWorkers(options, {
     consensus: workerClient(spawn("consensus"), "consensus"),
     state: workerClient(spawn("state"), "state"),
-    line: { state: port1, consensus: port2 },
+    channel: { state: port1, consensus: port2 },
     raftDir,
     stateDir,
     openReader: () =>
@@ -250,7 +250,7 @@ export async function startManagerWithWorkers(
   });
   handleStateOutput(options, workers, (output) => {
     if (output.type === "outdated") {
-      membership.withdraw(outdated(output.level));
+      membership.withdraw(outdatedBinaryError(output.level));
       return;
     }
     applied.take(output);
@@ -295,7 +295,7 @@ export async function startManagerWithWorkers(
     proposeRaw: proposer.propose,
     proposeAsLeader: proposer.proposeAsLeader,
     read: async (read, onStale) => {
-      const leaderLostMs = await barrier.pass(onStale !== undefined);
+      const leaderLostMs = await barrier.wait(onStale !== undefined);
       return stateReader.read((view) => {
         if (leaderLostMs !== undefined) onStale?.({ index: view.index, leaderLostMs });
         return read(view);
@@ -310,7 +310,7 @@ export async function startManagerWithWorkers(
       return { lostMs, error: membership.withdrawalReason() ?? membership.watch.error() };
     },
     snapshot: async (onStale) => {
-      const leaderLostMs = await barrier.pass(true);
+      const leaderLostMs = await barrier.wait(true);
       const response = await state.request(
         { type: "snapshot" },
         { timeoutMs: SNAPSHOT_TIMEOUT_MS },
@@ -324,9 +324,9 @@ export async function startManagerWithWorkers(
       routes.setTls(tls);
       updateClock(tls.clock);
     },
-    managersNamed: sendManagerList,
-    useDisk: (space) => {
-      membership.useDisk(space);
+    onManagerListChanged: sendManagerList,
+    setDiskSpace: (space) => {
+      membership.setDiskSpace(space);
       routes.syncPeers();
       state.notify({ type: "hold", isHeld: space.state !== "ok" });
     },
@@ -413,7 +413,7 @@ function handleConsensusOutput(
         routes.send(output.to, output.data);
         return;
       case "status-changed":
-        membership.take(output.status);
+        membership.update(output.status);
         return;
       case "line-failed":
         routes.failed(output.nodeId);
@@ -469,7 +469,7 @@ function setCompaction(
  */
 async function initThreads(
   options: ManagerOptions,
-  { consensus, state, line, raftDir, stateDir }: ManagerWorkers,
+  { consensus, state, channel: line, raftDir, stateDir }: ManagerWorkers,
 ): Promise<{ appliedIndex: RaftIndex; status: RaftStatus }> {
   const { nodeId, log, ballastPath, storageKey } = options;
   const shared = {

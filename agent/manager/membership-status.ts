@@ -25,14 +25,14 @@ export type MembershipStatus = {
   /** Sets the initial Raft status without notifying listeners. */
   begin(status: RaftStatus): void;
   /** Records a Raft status update and notifies listeners. */
-  take(status: RaftStatus): void;
+  update(status: RaftStatus): void;
   /** Subscribes to status changes and returns a function that unsubscribes. */
   listen(handler: () => void): () => void;
   /** Resolves at the next status change or at the timeout. */
   waitForChange(timeoutMs: number): Promise<void>;
   withdraw(reason: ClusterError): void;
   withdrawalReason(): ClusterError | undefined;
-  useDisk(space: DiskSpace): void;
+  setDiskSpace(space: DiskSpace): void;
   /** Whether Raft messages may be exchanged with that peer. */
   mayExchangeWith(peer: NodeId): boolean;
   /**
@@ -106,7 +106,7 @@ export function createMembershipStatus(options: {
       status = withdrawal ? withoutLeader(first) : first;
       watch.observe(status);
     },
-    take: (next) => {
+    update: (next) => {
       if (next.leaderId !== status.leaderId || next.term !== status.term) {
         log.info({ term: next.term, leader: next.leaderId }, "The Raft leader or term changed");
       }
@@ -131,7 +131,7 @@ export function createMembershipStatus(options: {
       setStatus(status);
     },
     withdrawalReason: () => withdrawal,
-    useDisk: (next) => {
+    setDiskSpace: (next) => {
       space = next;
     },
     mayExchangeWith: (peer) =>

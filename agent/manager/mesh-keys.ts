@@ -40,9 +40,9 @@ export function startMeshKeys(options: {
       cluster: view.cluster(),
       plan: planMeshKeys(view, atMs),
     }));
-    if (!cluster || !plan.isDue) return;
+    if (!cluster || !plan.hasChanges) return;
     const meshKeys: MeshKey[] = [...plan.kept];
-    if (plan.isNewWanted) {
+    if (plan.needsNewKey) {
       const existingIds = (cluster.meshKeys ?? []).map((key) => key.id);
       const id = withFreeEpoch(newId(random), existingIds);
       const secret = sealMeshKey(vault, id, random.bytes(KEY_BYTES));

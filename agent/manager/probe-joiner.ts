@@ -15,14 +15,14 @@ import type { RpcConnection } from "../../net/rpc/peer.ts";
 
 export type ProbeTimeouts = {
   /** Total timeout. It must be below the 10 s after which the server closes an unauthenticated connection. */
-  withinMs: number;
+  totalMs: number;
   /**
    * The interval at which extra connection attempts are started in parallel, so that a lost packet does not fail the
    * join.
    */
-  againMs: number;
+  redialMs: number;
 };
-const PROBE_TIMEOUTS: ProbeTimeouts = { withinMs: 5_000, againMs: 1_000 };
+const PROBE_TIMEOUTS: ProbeTimeouts = { totalMs: 5_000, redialMs: 1_000 };
 
 const probeTargetSchema = z.object({
   addr: z.string().max(255),
@@ -41,7 +41,7 @@ export async function probeJoiner(
   requireLeader: () => void,
   timeouts = PROBE_TIMEOUTS,
 ): Promise<void> {
-  const target = await requestListener(joiner, timeouts.withinMs);
+  const target = await requestListener(joiner, timeouts.totalMs);
   if (!target) return;
   requireLeader();
   const failure = await dialUntilToken(target, timeouts);
@@ -96,8 +96,8 @@ async function dialUntilToken(
     });
   };
   dial();
-  const dialTimer = setInterval(dial, timeouts.againMs);
-  const timeoutTimer = setTimeout(() => resolve(failure), timeouts.withinMs);
+  const dialTimer = setInterval(dial, timeouts.redialMs);
+  const timeoutTimer = setTimeout(() => resolve(failure), timeouts.totalMs);
   try {
     return await promise;
   } finally {

@@ -116,7 +116,7 @@ export function createProposer(options: ProposerOptions): Proposer {
   const waitForBarrier = async (deadlineMs: number): Promise<boolean> => {
     while (performance.now() < deadlineMs) {
       try {
-        await barrier.round();
+        await barrier.readIndex();
         return true;
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
@@ -153,7 +153,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     const settled = waitForBarrier(attempt.deadlineMs).then((isSettled) => {
       attempt.isUncertain = !isSettled;
     });
-    await Promise.race([attempt.expected.seen, settled]);
+    await Promise.race([attempt.expected.applied, settled]);
     if (!attempt.expected.outcome() && applied.restoreCount() !== attempt.initialRestoreCount) {
       throw new ClusterError(
         "deadline",
@@ -171,7 +171,11 @@ export function createProposer(options: ProposerOptions): Proposer {
       throwIfCannotSucceed(attempt);
       try {
         await sendToLeader(attempt);
-        await withTimeout(expected.seen, Math.max(1, deadlineMs - performance.now()), notApplied);
+        await withTimeout(
+          expected.applied,
+          Math.max(1, deadlineMs - performance.now()),
+          notApplied,
+        );
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         await recover(attempt, error);

@@ -101,12 +101,12 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
     for (let isFirst = true; isCurrent(); isFirst = false) {
       let waitMs = RAFT_CHECK_MS;
       try {
-        await keys?.learn(parts, isCurrent);
+        await keys?.fetchKeys(parts, isCurrent);
         const { nodeId } = deps.me();
         const { members } = manager.status();
         const isVoter = members.some((m) => m.nodeId === nodeId && !m.isLearner);
         await joinRaft(manager, isVoter ? SET_ADDRESS_TIMEOUT_MS : RAFT_JOIN_TIMEOUT_MS);
-        if (keys) waitMs = await keys.follow(manager);
+        if (keys) waitMs = await keys.reconcile(manager);
       } catch (error) {
         // The failure is expected if the node has left or been demoted meanwhile.
         if (!isCurrent()) return;
@@ -122,7 +122,7 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
 
   return {
     join: async (parts, timeoutMs, isCurrent) => {
-      await keys?.learn(parts, isCurrent);
+      await keys?.fetchKeys(parts, isCurrent);
       await joinRaft(parts.manager, timeoutMs);
     },
     keep: maintainMembership,

@@ -23,13 +23,13 @@ export type ReadBarrier = {
    * Gets the commit index from the leader (ReadIndex) and waits until this manager has applied it.
    * @throws {ClusterError} if either step fails.
    */
-  round(): Promise<void>;
+  readIndex(): Promise<void>;
   /**
    * Waits until this manager has applied all previously acknowledged writes, and resolves with undefined. If there is
    * no leader and `mayBeStale` is true, it resolves with the milliseconds since the leader was lost.
    * @throws {ClusterError} with code `no-quorum` or `unavailable` if the read cannot be served.
    */
-  pass(mayBeStale: boolean): Promise<number | undefined>;
+  wait(mayBeStale: boolean): Promise<number | undefined>;
   stop(): void;
 };
 
@@ -68,8 +68,8 @@ export function createReadBarrier(options: {
   };
 
   return {
-    round,
-    pass: async (mayBeStale) => {
+    readIndex: round,
+    wait: async (mayBeStale) => {
       membership.rejectIfWithdrawn();
       if (!mayBeStale) membership.rejectIfNotInRaft();
       const lost = leaderless.wait(mayBeStale ? STALE_AFTER_MS : REFUSE_AFTER_MS);

@@ -87,7 +87,7 @@ export function createRelays(
   const { ownId, status, notLeader } = options;
   const relay: Relay = createRelay({ connect: ({ addr }) => options.connect(addr), notLeader });
   const relayed = createRelayed({
-    mustTake: (connection) => {
+    checkMayRelay: (connection) => {
       if (!status().isLeader) throw notLeader();
       options.admitManager(connection);
     },
@@ -120,7 +120,7 @@ export function createRelays(
     // Only followers in a large cluster relay sessions. A manager behind NAT does not, because it sees different source
     // addresses than the leader would.
     if (isLeader || !isLarge || options.isBehind()) {
-      relay.rest();
+      relay.pause();
       return;
     }
     const leader = members.find(({ nodeId }) => nodeId === leaderId && nodeId !== ownId);

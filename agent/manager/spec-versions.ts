@@ -19,7 +19,7 @@ export type SpecVersions = {
    * version, which the update must use.
    * @throws {ClusterError} with code `version-conflict` if the spec has changed.
    */
-  seen(object: NodeObject | Cluster, version: number): number;
+  checkVersion(object: NodeObject | Cluster, version: number): number;
 };
 export type SpecVersionsSink = SpecVersions & {
   /** Loads the existing objects, at startup or after a snapshot. */
@@ -36,7 +36,7 @@ export function createSpecVersions(): SpecVersionsSink {
     if (specs.get(id)?.spec !== text) specs.set(id, { spec: text, sinceVersion: version });
   };
   return {
-    seen: (object, version) => {
+    checkVersion: (object, version) => {
       const { sinceVersion = object.version, spec } = specs.get(object.id) ?? {};
       const isSame = version >= sinceVersion && spec === JSON.stringify(object.spec);
       if (version === object.version || (isSame && version < object.version)) return object.version;

@@ -107,7 +107,7 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       const { manager } = (await requireManager()).parts;
       const cluster = await manager.read((view) => view.cluster());
       if (!cluster) throw new ClusterError("unavailable", IS_PREPARING);
-      await manager.propose(planRotation(cluster, vault.prepare(host.clock.nowMs())));
+      await manager.propose(planRotation(cluster, vault.createNextKey(host.clock.nowMs())));
     },
     proveExternalCa: async (urls, rootPem) => {
       const { member } = await requireManager();
@@ -148,7 +148,7 @@ async function managingMember(
   }
   const managing = currentManager();
   if (managing) return managing;
-  const { state, isEntering, trouble } = now;
+  const { state, isEntering, blockingError: trouble } = now;
   // Report why startup is blocked: the disk is full, or the data files need another shoal version.
   if (trouble && !isEntering && state.type !== "member") {
     throw new ClusterError("unavailable", trouble);

@@ -60,7 +60,7 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
     files: nodeFiles(host),
     levels: { max: OWN_LEVEL, of: clusterLevel },
     readCertificate: ({ certificatePem }) => readCertificate(certificatePem),
-    createCertificateRenewer: createCertificateRenewer,
+    createCertificateRenewer,
     sign,
     createDataKeyController: (deps) => createDataKeyController({ ...deps, vault }),
     createPool: (deps) => createPool({ ...deps, connect: host.clock.connect }),
@@ -159,7 +159,7 @@ function nodeFiles({ dataDir, lock, vault, reseal }: NodeHost): NodeFiles {
   return {
     saveIdentity: (identity) => saveIdentity(dataDir, identity),
     saveCertificate: (tls: TlsIdentity, role) => {
-      if (role === "manager") lock.make();
+      if (role === "manager") lock.ensureKey();
       savePki(dataDir, tls, lock.files);
     },
     removeManagerState: () => removeManagerState(dataDir),

@@ -77,7 +77,7 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
 async function startThreads(host: NodeHost, member: Member, deps: ThreadsOptions) {
   const { options, dataDir, lock, reseal } = host;
   const { log } = options;
-  lock.settle(() => reseal(member.tls));
+  lock.finishKeyChange(() => reseal(member.tls));
   let manager: Manager | undefined;
   // Start the disk monitor first, because the threads may hit a full disk during startup.
   const disk = watchManagerDisk({ dataDir, manager: () => manager, log });
@@ -104,7 +104,7 @@ async function startThreads(host: NodeHost, member: Member, deps: ThreadsOptions
     throw error;
   }
   const started = manager;
-  started.useDisk(disk.space());
+  started.setDiskSpace(disk.space());
   return {
     manager: started,
     disk,

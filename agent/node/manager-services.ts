@@ -88,7 +88,7 @@ export function startManagerServices(
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
-      eventLog.take(output.changes);
+      eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes);
       specVersions.take(output.changes);
       if (output.changes.some(({ table }) => table === "task" || table === "service"))
@@ -96,7 +96,7 @@ export function startManagerServices(
     },
     clusterChanged: () => {
       lockController.wake();
-      vault.follow(manager.readLocal((view) => view.cluster()?.dataKeys));
+      vault.setKeyIds(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
     statusChanged: clusterEvents.takeStatus,
     eventLog,

@@ -112,7 +112,7 @@ export function createNode(options: NodeOptions): Node {
             "unavailable",
             `${error.message}. This node's containers keep running`,
           );
-          now.trouble = formatError.message;
+          now.blockingError = formatError.message;
           options.log.error(formatError.message);
         }
       }),
@@ -176,7 +176,7 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
     dataDir,
     isStopping: () => now.isStopping,
     onTrouble: (text) => {
-      now.trouble = text;
+      now.blockingError = text;
     },
     log,
   });

@@ -114,7 +114,7 @@ export function createEngineSnapshot(options: {
       try {
         observation = await observe(clusterId, ended);
       } catch (error) {
-        steps.giveBack(ended);
+        steps.requeueEnded(ended);
         throw error;
       }
       for (const finished of ended) recordFinishedStep(finished);
@@ -122,7 +122,7 @@ export function createEngineSnapshot(options: {
       // If a network has disappeared, retry failed task preparations at once. That network may have been blocking the
       // name or subnet of a new one.
       const isGone = (id: string) => !observation.networks.has(id);
-      if ([...last.networks.keys()].some(isGone)) steps.hastenPreparations();
+      if ([...last.networks.keys()].some(isGone)) steps.resetPrepareBackoff();
       const containers = withPlugins(observation.containers);
       const polled = portWatch.poll(containers, set.now().tasks, records.all, io.nowMs());
       last = { networks: observation.networks, containers: polled.containers };

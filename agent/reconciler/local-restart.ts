@@ -15,7 +15,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { CLOCK_SKEW_MS_MAX, nextTimeOf, SCHEDULE_LABEL } from "../../core/objects/job-schedule.ts";
 import { isTaskDead, type Task, type TaskStatus } from "../../core/objects/task.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
-import { diedByItself, hasAttemptLeft, mayRestart } from "../../core/placement/may-restart.ts";
+import { exitedOnItsOwn, hasAttemptLeft, mayRestart } from "../../core/placement/may-restart.ts";
 import { restartDelayMs } from "../../core/placement/slot.ts";
 import type { ObservedContainer } from "./observed.ts";
 import type { TaskRecord } from "./task-step.ts";
@@ -144,7 +144,7 @@ export function planLocalRestart(
 
 function mayStartLocally(task: AssignedTask, { status, again }: TaskRecord): boolean {
   const { desiredState } = task;
-  const hasDied = diedByItself({ ...task, status });
+  const hasDied = exitedOnItsOwn({ ...task, status });
   if (task.standby) return desiredState === "ready" && (again ? hasDied : status.state === "ready");
   return hasDied && !task.isLeaving && (desiredState === "running" || desiredState === "complete");
 }

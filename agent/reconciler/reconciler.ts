@@ -172,7 +172,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     assignments: (change) => {
       managerReached();
       if (!set.applyChange(change)) return;
-      steps.hastenPreparations();
+      steps.resetPrepareBackoff();
       steps.abortUnwanted(set.now());
       wake();
     },

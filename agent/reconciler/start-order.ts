@@ -1,7 +1,7 @@
 /**
  * Orders task restarts by the `shoal.depends-on` label when the host has rebooted and no manager is reachable. (For a
  * task's first start, the managers do this in core/placement/start-order.ts.) Dependencies on jobs are ignored, because
- * those jobs have already completed. No task waits longer than AWAITED_MS.
+ * those jobs have already completed. No task waits longer than DEPENDENCY_WAIT_MS.
  */
 import type { UnixMs } from "../../core/ids.ts";
 import { dependenciesOf } from "../../core/objects/start-order.ts";
@@ -13,7 +13,7 @@ import type { TaskRecord } from "./task-step.ts";
  * The longest time that a task waits for its dependencies. Most databases finish crash recovery after a power failure
  * within this time.
  */
-export const AWAITED_MS = 60_000;
+export const DEPENDENCY_WAIT_MS = 60_000;
 
 /** A task on another node. `isServing` is true if that node reports that the task can receive traffic. */
 export type RemoteTask = { serviceName: string; isServing: boolean };
@@ -58,7 +58,7 @@ export function heldUntilMs(
     // Do not wait for a service without tasks, which was removed or scaled to 0.
     return condition === "started" ? all.length > 0 && !all.includes(true) : all.includes(false);
   });
-  return isHeld ? states.aloneFromMs + AWAITED_MS : undefined;
+  return isHeld ? states.aloneFromMs + DEPENDENCY_WAIT_MS : undefined;
 }
 
 function awaitedOf({ serviceLabels }: Task) {

@@ -32,7 +32,7 @@ export type StepRunner = {
    */
   takeEnded(): FinishedStep[];
   /** Undoes `takeEnded`. Called if the engine's state could not be read afterwards. */
-  giveBack(ended: FinishedStep[]): void;
+  requeueEnded(ended: FinishedStep[]): void;
   /**
    * Records that the task's container was inspected after its step finished, so that the task can start its next step.
    */
@@ -43,7 +43,7 @@ export type StepRunner = {
    * Clears the retry backoff of failed `prepare` operations, because a missing network, secret or config may now be
    * available.
    */
-  hastenPreparations(): void;
+  resetPrepareBackoff(): void;
 };
 
 export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): StepRunner {
@@ -102,7 +102,7 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
       ended = [];
       return taken;
     },
-    giveBack: (taken) => {
+    requeueEnded: (taken) => {
       ended = [...taken, ...ended];
     },
     observed: (finished, isKnown) => {
@@ -118,7 +118,7 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
         }
       }
     },
-    hastenPreparations: () => {
+    resetPrepareBackoff: () => {
       for (const attempt of attempts.values()) {
         if (attempt.step === "prepare" && !attempt.isFatal) attempt.count = 0;
       }

@@ -76,7 +76,7 @@ export function startReconcilerWorker(): void {
           return { type: "description", description: await running().describe() };
         case "use":
           assert(sampler, "init must be the reconciler's first message");
-          return { type: "use", use: await sampler.use(input.past) };
+          return { type: "use", use: await sampler.usage(input.past) };
         case "is-kept":
           return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
         case "report-all":
@@ -128,7 +128,7 @@ function startUsageSampler({ running, engineDataDir }: Reconciler, dir: string):
     container: (container) => containerCounters(hierarchies, container),
     space: () => spaceOf(engineDataDir()),
     nowMs: () => Date.now(),
-    steadyMs: () => performance.now(),
+    monotonicMs: () => performance.now(),
     sleep: (ms) => Bun.sleep(ms),
   });
 }

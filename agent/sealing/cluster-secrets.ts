@@ -105,7 +105,7 @@ function secretsOf({ rootCa, joinTokens, caRotation, unlockKey = "" }: SecretFie
 }
 
 /** Encrypts the cluster's plaintext secret fields. Returns undefined if there are none. */
-export function sealedParts(vault: Sealer, fields: SecretFields): SecretFields | undefined {
+export function sealSecretFields(vault: Sealer, fields: SecretFields): SecretFields | undefined {
   const { caRotation, unlockKey } = fields;
   const isUpToDate = (text: string) => text === "" || text.startsWith(PREFIX);
   if (secretsOf(fields).every(isUpToDate)) return undefined;
@@ -121,7 +121,7 @@ export function sealedParts(vault: Sealer, fields: SecretFields): SecretFields |
  * Re-encrypts the cluster's secret fields with the current key. Returns undefined if they already use it.
  * @throws {ClusterError} if a field cannot be decrypted (see `Vault.open`).
  */
-export function resealedParts(vault: Vault, fields: SecretFields): SecretFields | undefined {
+export function resealSecretFields(vault: Vault, fields: SecretFields): SecretFields | undefined {
   const isUpToDate = (text: string) => text === "" || vault.isCurrent(text.slice(PREFIX.length));
   if (secretsOf(fields).every(isUpToDate)) return undefined;
   const openRoot = <T extends Root>(root: T): T => ({
@@ -129,7 +129,7 @@ export function resealedParts(vault: Vault, fields: SecretFields): SecretFields 
     keyPem: open(vault, SEAL_CONTEXTS.caKey, root.keyPem),
   });
   const { caRotation, unlockKey } = fields;
-  return sealedParts(vault, {
+  return sealSecretFields(vault, {
     rootCa: openRoot(fields.rootCa),
     joinTokens: openTokens(vault, fields),
     ...(caRotation
@@ -148,7 +148,7 @@ export function resealedParts(vault: Vault, fields: SecretFields): SecretFields 
 export function sealInitialProposal(vault: Sealer, proposal: Proposal): Proposal {
   const actions = proposal.actions.map((action) =>
     action.type === "create" && action.table === "cluster"
-      ? { ...action, object: { ...action.object, ...sealedParts(vault, action.object) } }
+      ? { ...action, object: { ...action.object, ...sealSecretFields(vault, action.object) } }
       : action,
   );
   return { ...proposal, actions };

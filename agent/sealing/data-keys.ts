@@ -19,7 +19,7 @@ import type { ServiceSpec } from "../../core/objects/service.ts";
 import type { TaskSpec } from "../../core/objects/task.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { resealedParts } from "./cluster-secrets.ts";
+import { resealSecretFields } from "./cluster-secrets.ts";
 import { openSecret, resealMeshKeys, resealRegistryAuth, sealSecret, type Vault } from "./vault.ts";
 
 /** Maximum number of objects re-encrypted per proposal. */
@@ -96,7 +96,7 @@ function* resealCandidates(
   if (cluster) {
     const { id, version } = cluster;
     yield () => {
-      const fields = resealedParts(vault, cluster);
+      const fields = resealSecretFields(vault, cluster);
       const meshKeys = resealMeshKeys(vault, cluster.meshKeys ?? []);
       if (!fields && !meshKeys) return undefined;
       const set = { ...fields, ...(meshKeys ? { meshKeys } : {}) };

@@ -65,7 +65,7 @@ export type NodeLock = {
    * Creates the key that encrypts the private files and stores it unencrypted in lock.json, unless such a key already
    * exists.
    */
-  make(): void;
+  ensureKey(): void;
   /**
    * Decrypts lock.json with the cluster's unlock key.
    * @throws {ClusterError} with code `unauthenticated` and Docker's message if the key is wrong.
@@ -78,14 +78,14 @@ export type NodeLock = {
    * first if necessary. The `reseal` callback must rewrite all private files using `NodeLock.files`. Safe to repeat
    * after a failure.
    */
-  settle(reseal: () => void): void;
+  finishKeyChange(reseal: () => void): void;
   /**
    * Encrypts lock.json with this unlock key, or stores it in plaintext if the key is undefined. The `reseal` callback
    * must rewrite all private files using `NodeLock.files`.
    */
-  follow(unlockKey: Uint8Array | undefined, reseal: () => void): void;
+  setUnlockKey(unlockKey: Uint8Array | undefined, reseal: () => void): void;
   /** Returns true if lock.json is up to date: it is encrypted with this unlock key and holds no old key. */
-  isAt(unlockKey: Uint8Array | undefined): boolean;
+  usesUnlockKey(unlockKey: Uint8Array | undefined): boolean;
   /**
    * Turns encryption off when the manager is demoted: rewrites the private files in plaintext, then deletes lock.json.
    */
@@ -161,7 +161,7 @@ export function openLock(dataDir: string): NodeLock {
         return Buffer.from(openSealed(key, context, stored.slice(headerOf(key).length))).toString();
       },
     },
-    make: () => void requireUnlocked(),
+    ensureKey: () => void requireUnlocked(),
     unlock: (unlockKey) => {
       assert(state.type === "locked", "unlock must only be called while the manager is locked");
       const keys = openKeys(unlockKey, state.sealed);
@@ -176,13 +176,13 @@ export function openLock(dataDir: string): NodeLock {
     close: () => {
       state = load(path);
     },
-    settle: (reseal) => {
+    finishKeyChange: (reseal) => {
       const unlocked = requireUnlocked();
       if (!areFilesCurrent(unlocked)) reseal();
       if (unlocked.keys.length > 1) write([newestKey(unlocked)], unlocked.unlockKey);
     },
-    follow: (unlockKey, reseal) => {
-      lock.settle(reseal);
+    setUnlockKey: (unlockKey, reseal) => {
+      lock.finishKeyChange(reseal);
       const unlocked = requireUnlocked();
       if (areEqual(unlocked.unlockKey, unlockKey)) return;
       const isEnablingAutolock = unlocked.unlockKey === undefined;
@@ -190,9 +190,9 @@ export function openLock(dataDir: string): NodeLock {
         isEnablingAutolock ? [newestKey(unlocked), randomBytes(SEAL_KEY_BYTES)] : unlocked.keys,
         unlockKey,
       );
-      lock.settle(reseal);
+      lock.finishKeyChange(reseal);
     },
-    isAt: (unlockKey) =>
+    usesUnlockKey: (unlockKey) =>
       state.type === "open" && state.keys.length === 1 && areEqual(state.unlockKey, unlockKey),
     drop: (reseal) => {
       if (state.type === "none") return;
@@ -290,7 +290,7 @@ export function startLockController(options: {
   let lastLoggedError: string | undefined;
 
   const isInSync = (cluster: Cluster | undefined) =>
-    !cluster || lock.isAt(unlockKeyOf(vault, cluster));
+    !cluster || lock.usesUnlockKey(unlockKeyOf(vault, cluster));
   const reconcile = async () => {
     // Skip the more expensive linearizable read if the local state has no cluster object yet, or if lock.json already
     // matches the autolock setting.
@@ -300,7 +300,7 @@ export function startLockController(options: {
     await options.exclusive(async () => {
       if (isStopped || lock.isLocked() || isInSync(cluster)) return;
       const unlockKey = unlockKeyOf(vault, cluster);
-      lock.follow(unlockKey, options.reseal);
+      lock.setUnlockKey(unlockKey, options.reseal);
       log.info(
         { isLockedAtStart: unlockKey !== undefined },
         "Applied the cluster's autolock setting",

@@ -54,13 +54,13 @@ export type DataKey = z.output<typeof dataKeysSchema>[number];
 export type Vault = {
   keys(): readonly DataKey[];
   /** Stores keys from other managers on disk. Returns true if any was new. */
-  learn(keys: readonly DataKey[]): boolean;
-  make(nowMs: UnixMs): void;
+  addKeys(keys: readonly DataKey[]): boolean;
+  createKey(nowMs: UnixMs): void;
   /** Creates and stores a key for a rotation, and returns its ID. */
-  prepare(nowMs: UnixMs): string;
+  createNextKey(nowMs: UnixMs): string;
   has(keyId: string): boolean;
   /** Tells the vault which key is active and which key will replace it. Both IDs come from the cluster object. */
-  follow(dataKeys: Cluster["dataKeys"]): void;
+  setKeyIds(dataKeys: Cluster["dataKeys"]): void;
   /** Whether the value is encrypted with the active key. */
   isCurrent(sealed: string): boolean;
   /** Returns true if this manager lacks a data key and should fetch the keys from other managers. */
@@ -115,13 +115,13 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
   const add = (nowMs: UnixMs, flags: Pick<DataKey, "isNext">) => {
     const id = randomBytes(8).toString("hex");
     const key = randomBytes(SEAL_KEY_BYTES).toString("base64");
-    vault.learn([{ id, createdAtMs: nowMs, key, ...flags }]);
+    vault.addKeys([{ id, createdAtMs: nowMs, key, ...flags }]);
     return id;
   };
 
   const vault: Vault = {
     keys: () => keys,
-    learn: (received) => {
+    addKeys: (received) => {
       const added = received.filter(
         (candidate) =>
           Buffer.from(candidate.key, "base64").length === SEAL_KEY_BYTES &&
@@ -133,10 +133,10 @@ export function openVault(dataDir: string, files = CLEAR_FILES, isLocked = false
       hasSeenUnknownKey = false;
       return true;
     },
-    make: (nowMs) => void add(nowMs, {}),
-    prepare: (nowMs) => add(nowMs, { isNext: true }),
+    createKey: (nowMs) => void add(nowMs, {}),
+    createNextKey: (nowMs) => add(nowMs, { isNext: true }),
     has: (keyId) => find(keyId) !== undefined,
-    follow: (dataKeys) => {
+    setKeyIds: (dataKeys) => {
       clusterKeyIds = dataKeys ?? {};
     },
     isCurrent: (sealed) => sealed.startsWith(`${activeKey()?.id}.`),

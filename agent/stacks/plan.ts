@@ -71,7 +71,7 @@ import { diffFields, type FieldChange } from "./diff.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { createScratch, type Scratch } from "./scratch.ts";
 
-export type StackWish = {
+export type StackDeployment = {
   name: string;
   files: StackRevision["files"];
   model: StackModel;
@@ -117,7 +117,7 @@ type Draft = {
   scratch: Scratch;
   stack: string;
   stackId: string;
-  deployment: StackWish;
+  deployment: StackDeployment;
   tools: PlanTools;
   actions: StoreAction[];
   changes: StackChange[];
@@ -138,7 +138,11 @@ type Draft = {
  * Plans a deployment.
  * @throws {ClusterError} when the deployment would be rejected, for example because of a name, subnet or port conflict.
  */
-export function planStack(view: ClusterView, deployment: StackWish, tools: PlanTools): StackPlan {
+export function planStack(
+  view: ClusterView,
+  deployment: StackDeployment,
+  tools: PlanTools,
+): StackPlan {
   validateName(deployment.name);
   checkManagersSupportStacks(view);
   const existingStack = view.stackByName(deployment.name);
@@ -269,7 +273,7 @@ function withErrorContext(
 
 function propose(draft: Draft, action: StoreAction): void {
   const adjusted = withoutKnownVersion(draft, action);
-  draft.scratch.do(adjusted);
+  draft.scratch.apply(adjusted);
   draft.actions.push(adjusted);
 }
 

@@ -13,7 +13,7 @@ export type Scratch = {
    * Applies an action to the copy.
    * @throws {ClusterError} when the state machine rejects the action.
    */
-  do(action: StoreAction): void;
+  apply(action: StoreAction): void;
 };
 
 /** Copies the cluster's objects except for tasks, which are numerous and which stack actions never modify. */
@@ -23,7 +23,7 @@ export function createScratch(view: ClusterView, nowMs: UnixMs): Scratch {
   const { task, tasks, tasksByNode, tasksByService } = view;
   return {
     view: { ...rows, task, tasks, tasksByNode, tasksByService },
-    do: (action) => {
+    apply: (action) => {
       const proposal: Proposal = { id: "scratch", atMs: nowMs, mode: "all", actions: [action] };
       const { outcome } = apply(rows, proposal, view.index + 1);
       if (outcome.type === "refused") throw new ClusterError(outcome.code, outcome.message);

@@ -4,7 +4,7 @@ import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../core/objects/stack.ts";
 import type { Task } from "../../core/objects/task.ts";
-import { diedByItself } from "../../core/placement/may-restart.ts";
+import { exitedOnItsOwn } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
   hasCompleted,
@@ -133,7 +133,7 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
  * a completed rollback does not include that error. Tasks of all spec versions are considered.
  */
 function withLastTaskError(message: string | undefined, tasks: readonly Task[]): string {
-  const failedTasks = tasks.filter((task) => diedByItself(task) && task.status.err !== undefined);
+  const failedTasks = tasks.filter((task) => exitedOnItsOwn(task) && task.status.err !== undefined);
   const err = failedTasks.toSorted((a, b) => a.status.atMs - b.status.atMs).at(-1)?.status.err;
   return err === undefined || message?.includes(err) ? `${message}` : `${message}: ${err}`;
 }
@@ -147,5 +147,5 @@ function newestError(view: ClusterView, service: Service): string | undefined {
     .tasksByService(service.id)
     .filter((task) => task.specVersion === service.specVersion && task.status.err !== undefined)
     .toSorted(compareTasks);
-  return (tasks.findLast(shouldRun) ?? tasks.findLast(diedByItself))?.status.err;
+  return (tasks.findLast(shouldRun) ?? tasks.findLast(exitedOnItsOwn))?.status.err;
 }

@@ -32,7 +32,7 @@ export type SamplerDeps = {
   space(): Space | undefined;
   nowMs(): number;
   /** A monotonic clock. */
-  steadyMs(): number;
+  monotonicMs(): number;
   sleep(ms: number): Promise<void>;
 };
 export type Sampler = {
@@ -40,7 +40,7 @@ export type Sampler = {
    * Returns the current resource usage. If `historyOf` is "host" or a task ID, the result also includes the usage
    * history of that host or task.
    */
-  use(historyOf?: string): Promise<LocalUsage>;
+  usage(historyOf?: string): Promise<LocalUsage>;
   /** Adds one sample to the history. */
   sample(): void;
   /** Deletes the history. Called when the node leaves its cluster. */
@@ -49,7 +49,7 @@ export type Sampler = {
 };
 
 type Reading = {
-  steadyMs: number;
+  monotonicMs: number;
   host: Counters | undefined;
   /** The counters of each task container, by container ID. */
   containers: Map<string, { taskId: string; counters: Counters }>;
@@ -68,7 +68,7 @@ export function startSampler(deps: SamplerDeps): Sampler {
     history.add(deps.nowMs(), host, new Map(tasks.map(({ taskId, ...usage }) => [taskId, usage])));
   };
   const measure = async (): Promise<LocalUsage> => {
-    const age = lastReading ? deps.steadyMs() - lastReading.steadyMs : Infinity;
+    const age = lastReading ? deps.monotonicMs() - lastReading.monotonicMs : Infinity;
     if (!lastReading || age > READING_GAP_MS_MAX) lastReading = readAll(deps);
     if (age < READING_GAP_MS_MIN || age > READING_GAP_MS_MAX) await deps.sleep(READING_GAP_MS_MIN);
     const reading = readAll(deps);
@@ -81,7 +81,7 @@ export function startSampler(deps: SamplerDeps): Sampler {
   const timer = setInterval(sample, PERIOD_MS);
 
   return {
-    use: async (historyOf) => {
+    usage: async (historyOf) => {
       inFlight ??= measure().finally(() => {
         inFlight = undefined;
       });
@@ -108,14 +108,14 @@ function readAll(deps: SamplerDeps): Reading {
     const counters = deps.container(container);
     if (counters) containers.set(container.id, { taskId: container.taskId, counters });
   }
-  return { steadyMs: deps.steadyMs(), host: deps.host(), containers };
+  return { monotonicMs: deps.monotonicMs(), host: deps.host(), containers };
 }
 
 function computeUsage(
   before: Reading,
   after: Reading,
 ): { host?: ResourceUsage; tasks: TaskUsage[] } {
-  const seconds = (after.steadyMs - before.steadyMs) / 1_000;
+  const seconds = (after.monotonicMs - before.monotonicMs) / 1_000;
   const host = usageBetween(before.host, after.host, seconds);
   const tasks = [...after.containers].flatMap(([id, { taskId, counters }]) => {
     const usage = usageBetween(before.containers.get(id)?.counters, counters, seconds);

@@ -157,7 +157,10 @@ export function address6Of(network: Network, address: string): string | undefine
 }
 
 /** Returns `{ address6 }`, or an empty object if the network has no IPv6, for spreading into another object. */
-export function address6Part(network: Network | undefined, address: string): { address6?: string } {
+export function address6Field(
+  network: Network | undefined,
+  address: string,
+): { address6?: string } {
   const address6 = network && address6Of(network, address);
   return address6 === undefined ? {} : { address6 };
 }

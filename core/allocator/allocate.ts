@@ -24,7 +24,7 @@ import {
 import { compareTasks, shouldRun } from "../placement/slot.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { address6Part } from "./address6.ts";
+import { address6Field } from "./address6.ts";
 import { type ReservedAddresses, takeFixedAddresses } from "./fixed.ts";
 import {
   type AddressPool,
@@ -108,7 +108,7 @@ function allocateService(
     endpoint.virtualIps.push({
       networkId: network.id,
       address,
-      ...address6Part(network, address),
+      ...address6Field(network, address),
     });
   }
   updateService(draft, service, { endpoint });
@@ -160,7 +160,7 @@ function allocateTask(
 }
 
 function taskNetworkOf(network: Network, address: string, aliases: string[]): TaskNetwork {
-  return { networkId: network.id, address, ...address6Part(network, address), aliases };
+  return { networkId: network.id, address, ...address6Field(network, address), aliases };
 }
 
 type Attachment = { network: Network; aliases: string[] };

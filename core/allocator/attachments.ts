@@ -11,8 +11,8 @@ import type { Plan, PlanInput } from "../store/plan.ts";
 import type { Random } from "../random.ts";
 import type { Draft } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { address6Part } from "./address6.ts";
-import { explainExhaustion, openAddressPools, takeAddress, takeGivenAddress } from "./ipam.ts";
+import { address6Field } from "./address6.ts";
+import { explainExhaustion, openAddressPools, takeAddress, takeRequestedAddress } from "./ipam.ts";
 import { reserveAddresses } from "./slot-addresses.ts";
 
 /** The maximum number of attachments per node. It guards against a runaway loop that creates containers. */
@@ -94,7 +94,9 @@ export function planAttachment(
   const requestedAddress = request.address;
   const address =
     pool &&
-    (requestedAddress === undefined ? takeAddress(pool) : takeGivenAddress(pool, requestedAddress));
+    (requestedAddress === undefined
+      ? takeAddress(pool)
+      : takeRequestedAddress(pool, requestedAddress));
   if (!pool || address === undefined) {
     const message = pool
       ? explainExhaustion(pool)
@@ -106,7 +108,7 @@ export function planAttachment(
     nodeId,
     networkId: network.id,
     address,
-    ...address6Part(network, address),
+    ...address6Field(network, address),
     name,
     aliases,
   };

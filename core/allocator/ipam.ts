@@ -369,7 +369,7 @@ function dynamicRangeOf({ spec }: Network, usable: Ipv4Range): Ipv4Range {
  * @throws {ClusterError} with code `invalid-argument` if the address is not usable on the network, or
  * `failed-precondition` if it is in use.
  */
-export function takeGivenAddress(pool: AddressPool, address: string): string {
+export function takeRequestedAddress(pool: AddressPool, address: string): string {
   const { spec, subnet } = pool.network;
   const value = parseIpv4(address);
   const isUsable = value !== undefined && isInBlock(pool.range, value);

@@ -17,7 +17,7 @@
  */
 import { PEER_ERROR_TEXTS, STATUS_TEXTS } from "../frozen.ts";
 import { describeOutage, engineOutageOf } from "../objects/engine-outage.ts";
-import { describeAhead } from "../objects/node-clock.ts";
+import { describeClockSkew } from "../objects/node-clock.ts";
 import { isSuccessor } from "../ca/last-certificate.ts";
 import type { NodeId } from "../ids.ts";
 import { nodeLevel } from "../store/levels.ts";
@@ -425,7 +425,7 @@ type SessionFields = Pick<
 function readyFields(node: NodeObject, session: SessionInfo): Partial<SessionFields> | undefined {
   const set: Partial<SessionFields> = {};
   const { status } = node;
-  const clock = describeAhead(session.clockAheadMs ?? 0);
+  const clock = describeClockSkew(session.clockAheadMs ?? 0);
   const { firewall, engineOutage, shutdown } = session.description;
   const state =
     shutdown === "stopping" ? "disconnected" : engineOutage || shutdown ? "unknown" : "ready";

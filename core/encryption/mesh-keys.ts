@@ -27,14 +27,14 @@ export type MeshKeysStep = {
   /** The keys to keep. */
   kept: MeshKey[];
   /** True if a new key must be generated and appended to `kept`. */
-  isNewWanted: boolean;
+  needsNewKey: boolean;
   /** True if the stored keys must change: a key has to be added or dropped. */
-  isDue: boolean;
+  hasChanges: boolean;
 };
 
 /**
  * Decides which keys for encrypted networks to keep and whether to create a new one. Once the result has been stored, a
- * repeated call returns `isDue: false`.
+ * repeated call returns `hasChanges: false`.
  */
 export function planMeshKeys(
   view: Pick<ClusterView, "cluster" | "networks" | "nodes">,
@@ -43,8 +43,8 @@ export function planMeshKeys(
   const keys = view.cluster()?.meshKeys ?? [];
   const step = (kept: MeshKey[], isNewWanted: boolean): MeshKeysStep => ({
     kept,
-    isNewWanted,
-    isDue: isNewWanted || kept.length !== keys.length,
+    needsNewKey: isNewWanted,
+    hasChanges: isNewWanted || kept.length !== keys.length,
   });
   if (!view.cluster() || !view.networks().some(isEncrypted)) return step([], false);
   const newest = keys.at(-1);

@@ -207,7 +207,7 @@ function handleConsensus(loop: Loop, message: ConsensusToState): void {
 
 function applyCommitted(loop: Loop, entries: readonly Entry[]): void {
   for (let from = 0; from < entries.length; from += ENTRIES_PER_TRANSACTION_MAX) {
-    const batch = loop.store.takeEntries(entries.slice(from, from + ENTRIES_PER_TRANSACTION_MAX));
+    const batch = loop.store.applyInMemory(entries.slice(from, from + ENTRIES_PER_TRANSACTION_MAX));
     loop.recent.take(batch);
     loop.publisher.add(batch, loop.isAwaited);
     loop.leader?.applied(batch);

@@ -448,11 +448,11 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
   };
 
   const warned = new Set<string>();
-  const warnOnce = ({ what, bytes }: { what: string; bytes: number }) => {
-    if (warned.has(what)) return;
+  const warnOnce = ({ objectName, bytes }: { objectName: string; bytes: number }) => {
+    if (warned.has(objectName)) return;
     if (warned.size >= WARNED_MAX) warned.clear();
-    warned.add(what);
-    const message = `Cannot store ${what}: the change is ${bytes} bytes, which exceeds the size limit of a log entry`;
+    warned.add(objectName);
+    const message = `Cannot store ${objectName}: the change is ${bytes} bytes, which exceeds the size limit of a log entry`;
     deps.output({ type: "warning", message });
   };
 

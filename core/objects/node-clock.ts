@@ -10,7 +10,7 @@ const UNITS = [
 ] as const;
 
 /** Formats a skew, such as "2 days ahead" or "1 hour behind". Returns undefined if it is within the tolerance. */
-export function describeAhead(aheadMs: number): string | undefined {
+export function describeClockSkew(aheadMs: number): string | undefined {
   const skewMs = Math.abs(aheadMs);
   if (skewMs < CLOCK_TOLERANCE_MS) return undefined;
   const [unit, unitMs] = UNITS.find(([, ms]) => skewMs >= ms * 0.99) ?? UNITS[2];

@@ -121,7 +121,7 @@ export function completionsOf(
  * The maximum number of tasks per service. It is more than a typical network has addresses for. The limit keeps a typo
  * in `docker service scale` from exhausting every manager's memory.
  */
-export const TASKS_OF_SERVICE_MAX = 100_000;
+export const TASKS_PER_SERVICE_MAX = 100_000;
 
 /** Returns the desired number of replicas, or undefined if the service is not in replicated mode. */
 export function replicasOf(spec: ServiceSpec): number | undefined {

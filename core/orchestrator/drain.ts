@@ -24,11 +24,11 @@
 import type { TaskId, UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import { isUnschedulable, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { endOfWait, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
+import { waitDeadline, type PlanDraft, wakeAt } from "../placement/plan-draft.ts";
 import { progressDeadlineMs } from "./progress-deadline.ts";
 import { canPrepareSuccessor, isPreparedFor, isReadyFor } from "./prepared-update.ts";
 import { lossOf } from "./restart.ts";
-import { diedByItself, mayRestart } from "../placement/may-restart.ts";
+import { exitedOnItsOwn, mayRestart } from "../placement/may-restart.ts";
 import { type Slot, activeTasksIn } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 
@@ -91,7 +91,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
       for (const task of leaving) moves.staying.add(task.id);
       continue;
     }
-    const isRetry = newcomer !== undefined && diedByItself(newcomer);
+    const isRetry = newcomer !== undefined && exitedOnItsOwn(newcomer);
     if (newest === undefined && !leaving.some(isUpdates)) waiting.push({ slot, leaving, isRetry });
     else if (newest !== undefined && shouldStopFor(draft, service, newest, { leaving, isOutdated }))
       continue;
@@ -128,7 +128,7 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
 function hasExhaustedRestarts(service: Service, slot: Slot, leaving: readonly Task[]): boolean {
   const after = slot.tasks.slice(1 + slot.tasks.findLastIndex((task) => leaving.includes(task)));
   const failed = after.findLast(
-    (task) => task.specVersion === service.specVersion && diedByItself(task),
+    (task) => task.specVersion === service.specVersion && exitedOnItsOwn(task),
   );
   const policy = service.spec.TaskTemplate.RestartPolicy;
   return failed !== undefined && !mayRestart(policy, failed, slot.tasks);
@@ -176,7 +176,7 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
   const { state } = newest.status;
   if (taskStateAtLeast(state, "running")) return false;
   const before = slot.tasks[slot.tasks.indexOf(newest) - 1];
-  if (before === undefined || diedByItself(before)) return false;
+  if (before === undefined || exitedOnItsOwn(before)) return false;
   const isPlaced = taskStateAtLeast(state, "assigned");
   return isPlaced
     ? !isOver(draft, newest.updatedAtMs, progressDeadlineMs(service.spec))
@@ -188,7 +188,7 @@ function isMoving(draft: PlanDraft, service: Service, slot: Slot, newest: Task):
  * the wait ends. Nothing is scheduled for an infinite wait.
  */
 function isOver(draft: PlanDraft, sinceMs: UnixMs, waitMs: number): boolean {
-  const atMs = endOfWait(draft, sinceMs, waitMs);
+  const atMs = waitDeadline(draft, sinceMs, waitMs);
   if (draft.nowMs >= atMs) return true;
   if (Number.isFinite(atMs)) wakeAt(draft, atMs);
   return false;

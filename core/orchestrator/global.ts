@@ -36,7 +36,7 @@ function planService(draft: PlanDraft, service: Service): void {
       number: 0,
       nodeId: node.id,
       tasks: [],
-      leaving: [],
+      removedTasks: [],
     };
     byNode.delete(node.id);
     if (fit === "open") open.push(slot);

@@ -21,14 +21,14 @@
  * to global jobs, a global job also runs on nodes that join later, and completed tasks of earlier runs are removed.
  */
 import { isScheduled } from "../objects/job-schedule.ts";
-import { completionsOf, type Service, TASKS_OF_SERVICE_MAX } from "../objects/service.ts";
+import { completionsOf, type Service, TASKS_PER_SERVICE_MAX } from "../objects/service.ts";
 import { TASK_STATE_ORDER, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
-  endOfWait,
+  waitDeadline,
   openDraft,
   type PlanDraft,
   updateTask,
@@ -77,9 +77,14 @@ function planReplicatedJob(
     if (isActive || isVacating(draft, service, slot)) active.add(slot.number);
   }
   // Cap the number of tasks. The API enforces this limit, but a job created by an older version may exceed it.
-  const slotMax = Math.min(totalCount, TASKS_OF_SERVICE_MAX);
+  const slotMax = Math.min(totalCount, TASKS_PER_SERVICE_MAX);
   for (let number = 1; number <= slotMax; number += 1) {
-    const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
+    const slot = byNumber.get(number) ?? {
+      key: String(number),
+      number,
+      tasks: [],
+      removedTasks: [],
+    };
     if (slot.tasks.length > 0) continue;
     // The slot may already be in `active`, if its task from the job's previous run is still stopping. The new task then
     // waits for the old task to stop.
@@ -94,7 +99,7 @@ function planGlobalJob(draft: PlanDraft, service: Service): void {
   for (const node of draft.view.nodes()) {
     const fit = nodeFit(service, node);
     const { id } = node;
-    const slot = byNode.get(id) ?? { key: id, number: 0, nodeId: id, tasks: [], leaving: [] };
+    const slot = byNode.get(id) ?? { key: id, number: 0, nodeId: id, tasks: [], removedTasks: [] };
     byNode.delete(id);
     if (fit === "open") {
       if (slot.tasks.length === 0) createTask(draft, { service, slot });
@@ -116,7 +121,7 @@ function slotsOfRun(draft: PlanDraft, service: Service): Slot[] {
     for (const task of slot.tasks) {
       if (task.jobIteration === iteration) continue;
       updateTask(draft, task, { desiredState: "remove" });
-      slot.leaving.push(task);
+      slot.removedTasks.push(task);
     }
     slot.tasks = slot.tasks.filter((task) => task.jobIteration === iteration);
   }
@@ -158,8 +163,8 @@ function stopDuplicates(draft: PlanDraft, slot: Slot): void {
  */
 function isVacating(draft: PlanDraft, service: Service, slot: Slot): boolean {
   const sinceMs = service.jobStatus?.lastExecutionAtMs ?? 0;
-  const leaving = slot.leaving.filter((task) => mayStillRun(draft.view, task));
-  const untilMs = endOfWait(draft, sinceMs, stopWaitMs(leaving));
+  const leaving = slot.removedTasks.filter((task) => mayStillRun(draft.view, task));
+  const untilMs = waitDeadline(draft, sinceMs, stopWaitMs(leaving));
   if (leaving.length === 0 || draft.nowMs >= untilMs) return false;
   wakeAt(draft, untilMs);
   return true;

@@ -33,7 +33,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import { countsAsAttempt, diedByItself } from "../placement/may-restart.ts";
+import { countsAsAttempt, exitedOnItsOwn } from "../placement/may-restart.ts";
 import { compareTasks, shouldRun, slotKeyOf } from "../placement/slot.ts";
 import { isPlaced } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
@@ -181,7 +181,7 @@ function startOf(service: Service | undefined, tasks: readonly Task[]): Task | u
 function attemptOf(service: Service | undefined, tasks: readonly Task[]): Task | undefined {
   if (!service || !isUpdateActive(service)) return undefined;
   const startedAtMs = service.updateStatus?.startedAtMs ?? 0;
-  return tasks.find((task) => diedByItself(task) && task.createdAtMs >= startedAtMs);
+  return tasks.find((task) => exitedOnItsOwn(task) && task.createdAtMs >= startedAtMs);
 }
 
 /** Returns how many tasks a slot retains, including its current ones. A negative value means all. */

@@ -13,7 +13,7 @@ import {
   isUpdateActive,
   replicasOf,
   type Service,
-  TASKS_OF_SERVICE_MAX,
+  TASKS_PER_SERVICE_MAX,
 } from "../objects/service.ts";
 import { isOrdered, isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
@@ -45,7 +45,7 @@ export const planReplicated: Planner = (input) => {
     const replicas = replicasOf(service.spec);
     if (replicas === undefined) continue;
     // Cap the number of tasks. The API enforces this limit, but a service created by an older version may exceed it.
-    planService(draft, service, Math.min(replicas, TASKS_OF_SERVICE_MAX));
+    planService(draft, service, Math.min(replicas, TASKS_PER_SERVICE_MAX));
   }
   return closeDraft(draft);
 };
@@ -88,7 +88,11 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
  * Reports whether the slot needs no work: it has a single, up-to-date, live task on a usable node. Nearly all slots of
  * a large service are like that, so skipping them keeps planning cheap.
  */
-function isQuiet(view: ClusterView, service: Service, { tasks, leaving }: Slot): boolean {
+function isQuiet(
+  view: ClusterView,
+  service: Service,
+  { tasks, removedTasks: leaving }: Slot,
+): boolean {
   const [task] = tasks;
   if (task === undefined || tasks.length > 1 || leaving.length > 0) return false;
   const { desiredState, specVersion, status, nodeId } = task;
@@ -109,7 +113,12 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
   let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, Math.max(0, allMissing));
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
-    const slot = byNumber.get(number) ?? { key: String(number), number, tasks: [], leaving: [] };
+    const slot = byNumber.get(number) ?? {
+      key: String(number),
+      number,
+      tasks: [],
+      removedTasks: [],
+    };
     if (slot.tasks.length > 0) {
       isHeld ||= isInTurn && !isServing(draft, slot);
       continue;

@@ -47,7 +47,7 @@ export function lossOf(
   if (task.nodeId !== undefined) {
     const node = view.node(task.nodeId);
     if (node === undefined) return "node-lost";
-    const { homeId } = stateful ?? {};
+    const { pinnedNodeId: homeId } = stateful ?? {};
     if (homeId !== undefined && homeId !== node.id) return "moved";
     if (node.status.state === "down") {
       const isToGo = node.spec.Availability === "drain" || hasLeft(node);

@@ -17,7 +17,7 @@ import { nodeFit } from "../placement/node-fit.ts";
 import { type NodeInfo, observeNodes } from "../placement/node-info.ts";
 import {
   closeDraft,
-  endOfWait,
+  waitDeadline,
   openDraft,
   type PlanDraft,
   updateTask,
@@ -85,7 +85,7 @@ function isUsable(draft: PlanDraft, service: Service, task: Task): boolean {
   if (!node || nodeLevel(node) < STANDBY_TASKS_LEVEL) return false;
   if (task.specVersion !== service.specVersion || nodeFit(service, node) === "barred") return false;
   if (!isTaskDead(task.status.state)) return true;
-  const retryAtMs = endOfWait(draft, task.updatedAtMs, RETRY_AFTER_MS);
+  const retryAtMs = waitDeadline(draft, task.updatedAtMs, RETRY_AFTER_MS);
   if (retryAtMs <= draft.nowMs) return false;
   wakeAt(draft, retryAtMs);
   return true;

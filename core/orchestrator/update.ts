@@ -36,7 +36,7 @@ import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { Moves } from "./drain.ts";
 import {
-  endOfWait,
+  waitDeadline,
   type PlanDraft,
   updateService,
   updateTask,
@@ -44,7 +44,7 @@ import {
 } from "../placement/plan-draft.ts";
 import { progressDeadlineMs, showDuration } from "./progress-deadline.ts";
 import { isStopped } from "./restart.ts";
-import { countsAsAttempt, diedByItself } from "../placement/may-restart.ts";
+import { countsAsAttempt, exitedOnItsOwn } from "../placement/may-restart.ts";
 import {
   compareTasks,
   createTask,
@@ -57,7 +57,7 @@ import {
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 import { isPreparedFor, stopIfSuperseded, servingUntilPrepared } from "./prepared-update.ts";
 import { rollbackObstacle } from "./rollback-obstacle.ts";
-import { waitOf } from "../placement/start-order.ts";
+import { dependencyWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
 import { successorNode } from "./successor-node.ts";
@@ -179,9 +179,9 @@ export const UPDATE_IN_PROGRESS = STATUS_TEXTS.updateInProgress;
 function planWait(draft: PlanDraft, service: Service, config: Settings): boolean {
   const { updateStatus: before, spec } = service;
   if (before?.state === "rollback_started") return false;
-  const wait = waitOf(draft.view, service);
-  const isHeld = wait !== undefined && !wait.isFirst;
-  if (isHeld && wait.isHopeless) {
+  const wait = dependencyWaitOf(draft.view, service);
+  const isHeld = wait !== undefined && !wait.isFirstStart;
+  if (isHeld && wait.needsUserAction) {
     failUpdate(
       draft,
       service,
@@ -212,7 +212,7 @@ function fallBackToStopFirst(
   const isStopping = (task: Task) =>
     (!shouldRun(task) || draft.stoppedIds.has(task.id)) && mayStillRun(view, task);
   const isBetween = ({ slot, clean, dirty, isPart }: Progress) =>
-    [...slot.tasks, ...slot.leaving].some(isStopping) ||
+    [...slot.tasks, ...slot.removedTasks].some(isStopping) ||
     (isPart &&
       clean.length > 0 &&
       dirty.length === 0 &&
@@ -283,7 +283,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const attempts = current.filter(
     (task) =>
       taskStateAtLeast(task.status.state, "running") &&
-      (dirty.length === 0 || shouldRun(task) || diedByItself(task)),
+      (dirty.length === 0 || shouldRun(task) || exitedOnItsOwn(task)),
   );
   const last = lastTaskIn(draft.view, slot);
   const isRevivable =
@@ -301,7 +301,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
     clean.some((task) => !current.includes(task) && task.status.state === "running");
   const isPart =
     isWaiting ||
-    (current.length > 0 && !isTakenBack && (attempts.some(diedByItself) || hasOutdated));
+    (current.length > 0 && !isTakenBack && (attempts.some(exitedOnItsOwn) || hasOutdated));
   return {
     slot,
     clean,
@@ -372,7 +372,7 @@ function isInProgress(
   if (isNew) return item.hasOutdated;
   if (!item.isPart || item.isWaiting) return false;
   if (item.attemptedAtMs === undefined) return true;
-  const endMs = endOfWait(draft, item.attemptedAtMs, config.delayMs);
+  const endMs = waitDeadline(draft, item.attemptedAtMs, config.delayMs);
   if (draft.nowMs >= endMs) return false;
   wakeAt(draft, endMs);
   return true;
@@ -507,7 +507,7 @@ function planDeadline(
   const [first] = stuck.sort(compareTasks);
   if (first === undefined || deadlineMs === Number.POSITIVE_INFINITY) return false;
   if (stuck.some((task) => isNodeUnknown(view, task))) return false;
-  const endMs = endOfWait(draft, progressAtMs, deadlineMs);
+  const endMs = waitDeadline(draft, progressAtMs, deadlineMs);
   if (draft.nowMs < endMs) {
     wakeAt(draft, endMs);
     return false;
@@ -585,7 +585,7 @@ function planCompletion(
   for (const { attemptedAtMs } of parts) {
     if (attemptedAtMs === undefined) return false;
     const watchMs = config.delayMs >= config.monitorMs ? config.delayMs + 1_000 : config.monitorMs;
-    endMs = Math.max(endMs, endOfWait(draft, attemptedAtMs, watchMs));
+    endMs = Math.max(endMs, waitDeadline(draft, attemptedAtMs, watchMs));
   }
   if (endMs > draft.nowMs) {
     wakeAt(draft, endMs);

@@ -4,14 +4,14 @@ import { NS_PER_MS } from "../objects/object-meta.ts";
 import type { RestartPolicy, Task } from "../objects/task.ts";
 
 /** Reports whether the task exited or was rejected, as opposed to being stopped by a manager or orphaned. */
-export function diedByItself(task: Task): boolean {
+export function exitedOnItsOwn(task: Task): boolean {
   const { state } = task.status;
   return state === "failed" || state === "rejected" || state === "complete";
 }
 
-/** Like `diedByItself`, but false if a shutdown of the host or its Docker Engine stopped the task. */
+/** Like `exitedOnItsOwn`, but false if a shutdown of the host or its Docker Engine stopped the task. */
 export function countsAsAttempt(task: Task): boolean {
-  return diedByItself(task) && !task.status.isInterrupted;
+  return exitedOnItsOwn(task) && !task.status.isInterrupted;
 }
 
 /**

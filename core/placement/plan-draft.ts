@@ -74,7 +74,7 @@ export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
  * Returns the time at which a wait ends, normally `sinceMs + waitMs`. If `sinceMs` is more than `waitMs` in the future,
  * the clock must have been set back, so the wait ends now.
  */
-export function endOfWait(
+export function waitDeadline(
   { nowMs }: Pick<PlanDraft, "nowMs">,
   sinceMs: UnixMs,
   waitMs: number,

@@ -4,7 +4,7 @@ import { completionsOf, isJob, type Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import type { TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
-import { diedByItself, mayRestart } from "./may-restart.ts";
+import { exitedOnItsOwn, mayRestart } from "./may-restart.ts";
 import { nodeFit } from "./node-fit.ts";
 import { shouldRun, lastTaskIn, slotsOf } from "./slot.ts";
 
@@ -61,7 +61,7 @@ function jobStatus(service: Service, view: TaskView, tasks: readonly Task[]): Se
     const active = slot.tasks.filter((task) => shouldRun(task) && !isDisconnected(view, task));
     const last = lastTaskIn(view, slot);
     if (slot.tasks.some((task) => task.status.state === "complete")) status.CompletedTasks += 1;
-    else if (active.length > 0 || (last && diedByItself(last))) status.DesiredTasks += 1;
+    else if (active.length > 0 || (last && exitedOnItsOwn(last))) status.DesiredTasks += 1;
     if (active.some((task) => task.status.state === "running")) status.RunningTasks += 1;
   }
   // For a replicated job, DesiredTasks is its concurrency limit. Source: SwarmKit controlapi ListServiceStatuses.
@@ -85,7 +85,7 @@ export function hasCompleted(service: Service, view: TaskView): boolean {
  * job from completing.
  */
 export function permanentlyFailedTask(job: Service, view: TaskView): Task | undefined {
-  return lastAttempts(job, view).find(diedByItself);
+  return lastAttempts(job, view).find(exitedOnItsOwn);
 }
 
 /**

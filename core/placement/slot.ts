@@ -21,7 +21,7 @@ import {
 import { failuresUpTo } from "./node-info.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
-import { endOfWait, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
+import { waitDeadline, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
 
 /** Docker's default stop grace period. Source: moby api/types/container. */
 const STOP_GRACE_DEFAULT_MS = 10_000;
@@ -53,9 +53,9 @@ export type Slot = {
    * The slot's tasks with the desired state `remove`. They are not part of the slot's history, but may still be
    * running.
    */
-  leaving: Task[];
+  removedTasks: Task[];
   /** Present for stateful services. It holds the ID of the node to which the slot is pinned, if any (stateful.ts). */
-  stateful?: { homeId?: NodeId };
+  stateful?: { pinnedNodeId?: NodeId };
 };
 
 /** Orders tasks by creation time. Tasks created at the same time are ordered by ID. */
@@ -79,11 +79,11 @@ export function slotsOf(tasks: readonly Task[]): Slot[] {
     const key = slotKeyOf(task);
     let slot = slots.get(key);
     if (!slot) {
-      slot = { key, number: task.slot, tasks: [], leaving: [] };
+      slot = { key, number: task.slot, tasks: [], removedTasks: [] };
       if (task.slot === 0 && task.nodeId !== undefined) slot.nodeId = task.nodeId;
       slots.set(key, slot);
     }
-    (task.desiredState === "remove" ? slot.leaving : slot.tasks).push(task);
+    (task.desiredState === "remove" ? slot.removedTasks : slot.tasks).push(task);
   }
   for (const slot of slots.values()) slot.tasks.sort(compareTasks);
   return [...slots.values()].sort(
@@ -175,10 +175,10 @@ export function createTask(
   const { pinnedTo } = options;
   const { view, nowMs } = draft;
   const isDelayed = startAfterMs !== undefined && startAfterMs > nowMs;
-  const isBlocked = [...slot.tasks, ...slot.leaving].some(
-    (task) => !beside.includes(task) && mayStillRun(view, task, slot.stateful?.homeId),
+  const isBlocked = [...slot.tasks, ...slot.removedTasks].some(
+    (task) => !beside.includes(task) && mayStillRun(view, task, slot.stateful?.pinnedNodeId),
   );
-  const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.leaving].map(orderMsOf));
+  const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portsSeenIn(slot.tasks.at(-1) ?? view.tasksByService(service.id).at(-1));
   const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
@@ -251,8 +251,8 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     }
     // Keep waiting while the old task (`task.replaces`) has not been told to stop.
     if (active.some(({ id }) => id === task.replaces)) continue;
-    const oldTasks = [...slot.tasks, ...slot.leaving].filter(
-      (other) => !active.includes(other) && mayStillRun(view, other, slot.stateful?.homeId),
+    const oldTasks = [...slot.tasks, ...slot.removedTasks].filter(
+      (other) => !active.includes(other) && mayStillRun(view, other, slot.stateful?.pinnedNodeId),
     );
     const isBlocked = oldTasks.length > 0;
     // A stateful slot waits without a timeout, because two tasks would write to the same volume.
@@ -268,7 +268,7 @@ export function releaseHeldTasks(draft: PlanDraft, slot: Slot): void {
     const stopRequestedAtMs =
       replaced && draft.stoppedIds.has(replaced.id) ? nowMs : replaced?.updatedAtMs;
     const sinceMs = Math.max(task.createdAtMs, stopRequestedAtMs ?? 0);
-    const blockedUntilMs = endOfWait(draft, sinceMs, stopWaitMs(oldTasks));
+    const blockedUntilMs = waitDeadline(draft, sinceMs, stopWaitMs(oldTasks));
     if (isBlocked && nowMs < blockedUntilMs) {
       wakeAt(draft, blockedUntilMs);
       continue;

@@ -28,13 +28,13 @@ export type Wait = {
    * True if this is the service's first start or a run of a job. False if it is an update, during which the old tasks
    * keep running.
    */
-  isFirst: boolean;
+  isFirstStart: boolean;
   /** True if only a user can end the wait, because a job that the service depends on has failed permanently. */
-  isHopeless: boolean;
+  needsUserAction: boolean;
 };
 
 /** Returns the reason why the service must wait for its dependencies, or undefined if it may start. */
-export function waitOf(view: ClusterView, service: Service): Wait | undefined {
+export function dependencyWaitOf(view: ClusterView, service: Service): Wait | undefined {
   const dependencies = dependenciesOf(service.spec.Labels);
   if (dependencies.length === 0) return undefined;
   const placed = view.tasksByService(service.id).filter(isPlaced);
@@ -45,7 +45,7 @@ export function waitOf(view: ClusterView, service: Service): Wait | undefined {
     const unmet = required
       ? unmetCondition(view, dependency, required, isFirst)
       : missingDependency(dependency, isFirst);
-    if (unmet) return { isFirst, isHopeless: false, ...unmet };
+    if (unmet) return { isFirstStart: isFirst, needsUserAction: false, ...unmet };
   }
   return undefined;
 }

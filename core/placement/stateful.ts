@@ -113,14 +113,14 @@ export function planPinnedNodes(draft: PlanDraft, service: Service, slots: reado
   const { view, nowMs } = draft;
   const changed: Record<number, SlotRecord> = {};
   for (const slot of slots) {
-    const tasks = [...slot.leaving, ...slot.tasks].sort(compareTasks);
+    const tasks = [...slot.removedTasks, ...slot.tasks].sort(compareTasks);
     const record = service.slots?.[slot.number];
     const next = slotRecordOf(draft, service, record, tasks);
     if (next && !isSameSpec(next, record)) changed[slot.number] = next;
     const pinnedNodeId = (next ?? record)?.nodeId;
     const isPinned =
       pinnedNodeId !== undefined && !isUnpinnedFrom(view, service, pinnedNodeId, nowMs);
-    slot.stateful = isPinned ? { homeId: pinnedNodeId } : {};
+    slot.stateful = isPinned ? { pinnedNodeId } : {};
     const pinnedNode = isPinned ? view.node(pinnedNodeId) : undefined;
     if (!pinnedNode || !isOutOfService(view, service, pinnedNode)) continue;
     const untilMs = unpinAtMs(view, service, pinnedNode);

@@ -57,7 +57,7 @@ const GROWTH_WHILE_STREAMING = 4;
 /** The input queue's capacity. When it is full, peer messages are dropped and requests are rejected as busy. */
 export const INPUTS_MAX = 20_000;
 /** The maximum number of inputs processed per loop iteration, which bounds how long a heartbeat can be delayed. */
-export const TURN_INPUTS_MAX = 4_096;
+export const INPUTS_PER_ITERATION_MAX = 4_096;
 /** The maximum number of Raft output batches (`Ready`) processed per loop iteration. */
 const READIES_PER_ITERATION_MAX = 16;
 
@@ -89,7 +89,7 @@ export type HostDeps = {
   storage: LogStorage;
   send(to: NodeId, frame: Uint8Array): void;
   state: StatePort;
-  answer(response: RaftResponse): void;
+  respond(response: RaftResponse): void;
   statusChanged(status: RaftStatus): void;
   removed(): void;
   /** Reports that a peer's message was rejected. It is called at most once per sender in each loop iteration. */
@@ -114,14 +114,14 @@ type Leadership = { isLeader: boolean; term: number; leaderId: NodeId | undefine
 
 export type Host = {
   raft: Raft;
-  ports: HostDeps;
+  deps: HostDeps;
   options: Required<HostOptions>;
   inputs: HostInput[];
   /**
    * True if a snapshot has been requested from the state machine and is not stored yet. Only one snapshot can be in
    * progress.
    */
-  isSnapshotWanted: boolean;
+  isSnapshotPending: boolean;
   staged: StagedSnapshot | undefined;
   reportedLeadership: Leadership;
   /**
@@ -167,10 +167,10 @@ export function createHost(
   const raft = createRaft(fullOptions, stored, applied);
   return {
     raft,
-    ports: deps,
+    deps,
     options: fullOptions,
     inputs: [],
-    isSnapshotWanted: false,
+    isSnapshotPending: false,
     staged: undefined,
     reportedLeadership: { isLeader: false, term: 0, leaderId: undefined },
     hasMoreReadies: false,
@@ -198,7 +198,7 @@ export function pushInput(host: Host, input: HostInput): void {
       if (input.requestId !== undefined) {
         const { requestId } = input;
         const message = `Cannot accept the request: the Raft input queue is full (${host.inputs.length} inputs); try again later`;
-        host.ports.answer({ type: "refused", requestId, refusal: { code: "busy", message } });
+        host.deps.respond({ type: "refused", requestId, refusal: { code: "busy", message } });
       }
       break;
     case "tick":
@@ -213,16 +213,16 @@ export function pushInput(host: Host, input: HostInput): void {
   }
 }
 
-/** Reports whether work is pending, in which case `runTurn` must be called again. */
+/** Reports whether work is pending, in which case `runIteration` must be called again. */
 export function hasWork(host: Host): boolean {
   return host.inputs.length > 0 || host.staged !== undefined || host.hasMoreReadies;
 }
 
 /** Runs one iteration of the loop. */
-export function runTurn(host: Host): void {
+export function runIteration(host: Host): void {
   const { raft } = host;
   stageNextChunk(host);
-  const inputs = host.inputs.splice(0, TURN_INPUTS_MAX);
+  const inputs = host.inputs.splice(0, INPUTS_PER_ITERATION_MAX);
   for (const input of inputs) stepInput(host, input);
   host.hasMoreReadies = true;
   for (let i = 0; i < READIES_PER_ITERATION_MAX && host.hasMoreReadies; i++) {
@@ -269,7 +269,7 @@ function stepInput(host: Host, input: HostInput): void {
  * disk before they are acknowledged (invariants I1 and I4 in raft.ts).
  */
 function processReady(host: Host, ready: Ready): void {
-  const { raft, ports: deps } = host;
+  const { raft, deps } = host;
   sendAll(host, ready.messagesBefore);
   if (ready.persist) {
     deps.storage.persist(ready.persist);
@@ -288,7 +288,7 @@ function processReady(host: Host, ready: Ready): void {
     deps.state.restore({ index: meta.index, term: meta.term, data: concat(pieces) });
   }
   if (ready.committed.length > 0) deps.state.apply(ready.committed);
-  for (const response of ready.answers) deps.answer(response);
+  for (const response of ready.responses) deps.respond(response);
   if (ready.isStatusChanged) deps.statusChanged(raftStatus(raft));
   for (const rejection of ready.rejections) deps.rejected(rejection);
   if (ready.isRemoved) deps.removed();
@@ -304,14 +304,14 @@ function sendAll(host: Host, outgoing: readonly OutgoingMessage[]): void {
     if (messages) messages.push(filled);
     else byPeer.set(to, [filled]);
   }
-  for (const [to, messages] of byPeer) host.ports.send(to, encodeFrame(messages));
+  for (const [to, messages] of byPeer) host.deps.send(to, encodeFrame(messages));
 }
 
 function withChunkData(
   host: Host,
   message: Extract<Message, { type: "snapshot-piece" }>,
 ): Message | undefined {
-  const data = host.ports.storage.readSnapshotPiece(message.snapshot.index, message.piece);
+  const data = host.deps.storage.readSnapshotPiece(message.snapshot.index, message.piece);
   return data && { ...message, data };
 }
 
@@ -334,17 +334,17 @@ function reportLeadership(host: Host): void {
   if (previous.isLeader && isLeader) {
     // This node was re-elected in a later term. Report a loss of leadership first, so that the old term's control loops
     // stop.
-    host.ports.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
+    host.deps.state.leadership({ isLeader: false, term: raft.term, leaderId: undefined });
   }
   host.reportedLeadership = current;
-  host.ports.state.leadership(current);
+  host.deps.state.leadership(current);
 }
 
 // ---- snapshots ----------------------------------------------------------------------------------
 
 function maybeRequestSnapshot(host: Host): void {
   const { raft, options } = host;
-  if (host.isSnapshotWanted) return;
+  if (host.isSnapshotPending) return;
   const { log } = raft;
   const growth = isSnapshotInUse(raft) ? GROWTH_WHILE_STREAMING : 1;
   const appliedEntries = log.appliedIndex - (raft.snapshot?.index ?? 0);
@@ -354,15 +354,15 @@ function maybeRequestSnapshot(host: Host): void {
   const hasManyBytes =
     log.sizeBytes >= options.snapshotLogBytes * growth && appliedEntries > options.tailEntries;
   if (!hasManyEntries && !hasManyBytes) return;
-  host.isSnapshotWanted = true;
-  host.ports.state.takeSnapshot();
+  host.isSnapshotPending = true;
+  host.deps.state.takeSnapshot();
 }
 
 function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
-  assert(host.isSnapshotWanted, `Received snapshot ${index} without requesting it`);
+  assert(host.isSnapshotPending, `Received snapshot ${index} without requesting it`);
   step(host.raft, { type: "applied", index });
   if (index <= (host.raft.snapshot?.index ?? 0)) {
-    host.isSnapshotWanted = false; // Discard this snapshot, because the leader has sent a newer one.
+    host.isSnapshotPending = false; // Discard this snapshot, because the leader has sent a newer one.
     return;
   }
   const pieceCount = Math.max(1, Math.ceil(data.byteLength / host.options.snapshotPieceBytes));
@@ -374,7 +374,7 @@ function beginStaging(host: Host, index: RaftIndex, data: Uint8Array): void {
  * snapshot does not delay heartbeats.
  */
 function stageNextChunk(host: Host): void {
-  const { staged, ports: deps, raft, options } = host;
+  const { staged, deps, raft, options } = host;
   if (!staged) return;
   if (staged.nextPiece < staged.pieceCount && staged.index > (raft.snapshot?.index ?? 0)) {
     const from = staged.nextPiece * options.snapshotPieceBytes;
@@ -384,7 +384,7 @@ function stageNextChunk(host: Host): void {
     return;
   }
   host.staged = undefined;
-  host.isSnapshotWanted = false;
+  host.isSnapshotPending = false;
   step(raft, {
     type: "snapshot-taken",
     index: staged.index,

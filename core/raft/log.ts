@@ -2,13 +2,13 @@
  * A member's in-memory copy of the Raft log. Compaction limits it to 10,000 entries or 64 MiB, plus a tail of recent
  * entries. host.ts writes the copy on disk.
  *
- * Entries up to `base.index` have been compacted away. Entries up to `handedIndex` have been passed to the state
+ * Entries up to `base.index` have been compacted away. Entries up to `applyingIndex` have been passed to the state
  * machine, which has applied them up to `appliedIndex`.
  *
  * Invariants:
  * - L1: Entries are consecutive from `base.index` + 1.
  * - L2: Terms never decrease.
- * - L3: `appliedIndex` ≤ `handedIndex` ≤ min(`commitIndex`, `persistedIndex`) ≤ the last index.
+ * - L3: `appliedIndex` ≤ `applyingIndex` ≤ min(`commitIndex`, `persistedIndex`) ≤ the last index.
  * - L4: `base.index` ≤ `appliedIndex`.
  * - L5: Committed entries are never changed, and are removed only by compaction.
  * - L6: `configurations` holds the configuration at `base`, followed by each configuration in the entries.
@@ -28,7 +28,7 @@ export type RaftLog = {
   persistedIndex: RaftIndex;
   commitIndex: RaftIndex;
   /** The last index passed to the state machine. */
-  handedIndex: RaftIndex;
+  applyingIndex: RaftIndex;
   /** The last index that the state machine reported as applied. */
   appliedIndex: RaftIndex;
   /** The size of all entries in memory. */
@@ -50,7 +50,7 @@ export function openLog(stored: {
     unstableFrom: base.index + 1,
     persistedIndex: base.index,
     commitIndex: base.index,
-    handedIndex: base.index,
+    applyingIndex: base.index,
     appliedIndex: base.index,
     sizeBytes: 0,
   };
@@ -67,7 +67,7 @@ export function openLog(stored: {
     `Commit index ${stored.commitIndex} is beyond the last index ${last}`,
   );
   log.appliedIndex = Math.max(base.index, stored.appliedIndex);
-  log.handedIndex = log.appliedIndex;
+  log.applyingIndex = log.appliedIndex;
   // An applied entry was committed, even if the stored commit index lags behind.
   log.commitIndex = Math.max(stored.commitIndex, log.appliedIndex);
   return log;

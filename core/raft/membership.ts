@@ -17,7 +17,7 @@ import { majority } from "./quorum.ts";
 export type Refusal = { code: ErrorCode; message: string; details?: Record<string, unknown> };
 
 /** The leader's current knowledge about the members. */
-export type MembershipFacts = {
+export type LeaderMemberState = {
   /** Reports whether the member has responded within the last election timeout. */
   isActive(nodeId: NodeId): boolean;
   /** Returns the last index known to be replicated to the member, or undefined if replication is not active. */
@@ -41,7 +41,7 @@ export const PROMOTE_LAG_ENTRIES_MAX = 500;
 export function planMembership(
   configuration: Configuration,
   change: MembershipChange,
-  leaderState: MembershipFacts,
+  leaderState: LeaderMemberState,
 ): { type: "changed"; configuration: Configuration } | { type: "unchanged" } | Refused {
   const { members } = configuration;
   const member = findMember(configuration, change.nodeId);

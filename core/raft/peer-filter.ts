@@ -18,13 +18,13 @@
  * that a faulty peer cannot crash this node.
  */
 import type { NodeId } from "../ids.ts";
-import type { NamedManagers } from "../threads/protocol.ts";
+import type { ManagerList } from "../threads/protocol.ts";
 import { findMember } from "./configuration.ts";
 import { configurationAt, lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 import type { Raft } from "./raft.ts";
 
-export const NO_KNOWN_MANAGERS: NamedManagers = { nodeIds: [], asOf: 0 };
+export const NO_KNOWN_MANAGERS: ManagerList = { nodeIds: [], asOf: 0 };
 
 /**
  * Reports whether this node's log contains the entry that added it to the cluster (invariant I8 in raft.ts). Until
@@ -40,7 +40,7 @@ export function hasJoined(raft: Raft): boolean {
  * accepted. The top of this file lists the exact rules (S1 to S5).
  */
 export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]): boolean {
-  const { log, named } = raft;
+  const { log, announcedManagers: named } = raft;
   const isJoined = hasJoined(raft);
   if (isJoined) {
     if (findMember(raft.configuration, from)) return true;
@@ -49,7 +49,7 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
   if ((!isJoined || named.asOf > log.commitIndex) && named.nodeIds.includes(from)) return true;
   if (isJoined && LEADER_MESSAGE_TYPES.has(type) && isIsolated(raft) && !wasMember(raft, from))
     return true;
-  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.leaving) return true;
+  if (RESPONSE_TYPES.has(type) && raft.progress.get(from)?.removal) return true;
   // Accept the leadership handover (`timeout-now`) from the current leader even if it is no longer a member. It sends
   // this message just after its own removal is committed.
   return type === "timeout-now" && raft.leaderId === from;
@@ -59,7 +59,7 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
 const ISOLATED_ELECTIONS = 20;
 const isIsolated = (raft: Raft) =>
   raft.role !== "leader" &&
-  raft.tick - raft.heardTick >= ISOLATED_ELECTIONS * raft.options.electionTicks;
+  raft.tick - raft.lastContactTick >= ISOLATED_ELECTIONS * raft.options.electionTicks;
 
 /** Reports whether the node appears in any configuration that is still in the log. */
 const wasMember = ({ log }: Raft, nodeId: NodeId) =>
@@ -78,7 +78,7 @@ const RESPONSE_TYPES: ReadonlySet<Message["type"]> = new Set([
 ]);
 
 /** Checks a message for contents that no correct leader sends. Returns the problem, or undefined if it is valid. */
-export function faultOf(message: Message): string | undefined {
+export function messageProblem(message: Message): string | undefined {
   if (message.type === "append") {
     let term = message.previousTerm;
     for (const entry of message.entries) {

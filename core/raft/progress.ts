@@ -60,7 +60,7 @@ export type Progress = {
    * Set if the log entry at `index` removed this member. The leader keeps replicating to the member until it has
    * learned of its removal, or until `untilTick`.
    */
-  leaving?: { index: RaftIndex; untilTick: number };
+  removal?: { index: RaftIndex; untilTick: number };
 };
 
 /**
@@ -169,7 +169,7 @@ export function advanceMatch(progress: Progress, index: RaftIndex): boolean {
  * entries, and `hintIndex` is the last entry that may match. Returns false if the rejection is stale (delayed or
  * duplicated).
  */
-export function retreat(
+export function decreaseNextIndex(
   progress: Progress,
   rejectedIndex: RaftIndex,
   hintIndex: RaftIndex,

@@ -22,7 +22,7 @@
  */
 import { assert, unreachable } from "../assert.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
-import type { MembershipChange, NamedManagers, RaftStatus } from "../threads/protocol.ts";
+import type { MembershipChange, ManagerList, RaftStatus } from "../threads/protocol.ts";
 import { PROPOSAL_BYTES_MAX } from "../store/proposal.ts";
 import type { Random } from "../random.ts";
 import { encodeConfiguration, findMember, isVoter, votersOf } from "./configuration.ts";
@@ -65,7 +65,7 @@ import {
   INFLIGHT_CHUNKS_MAX,
   newProgress,
   type Progress,
-  retreat,
+  decreaseNextIndex,
 } from "./progress.ts";
 import { quorumValue, voteResult } from "./quorum.ts";
 import {
@@ -81,7 +81,7 @@ import {
   takeDueForwards,
   takeForward,
 } from "./read-index.ts";
-import { faultOf, hasJoined, isSenderAccepted, NO_KNOWN_MANAGERS } from "./peer-filter.ts";
+import { messageProblem, hasJoined, isSenderAccepted, NO_KNOWN_MANAGERS } from "./peer-filter.ts";
 
 /** The limit on proposed but uncommitted bytes. Further proposals are rejected as busy. */
 export const UNCOMMITTED_BYTES_MAX = 32 * 1024 * 1024;
@@ -150,7 +150,7 @@ export type RaftInput =
    * Provides the current list of managers, which the leader sent to this node's agent outside the Raft log. The list
    * can be newer than the configuration in the local log.
    */
-  | { type: "named"; managers: NamedManagers }
+  | { type: "named"; managers: ManagerList }
   /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
   | { type: "commit-notice" };
 
@@ -196,7 +196,7 @@ export type Ready = {
   restore: { meta: SnapshotMeta; pieces: Uint8Array[] } | undefined;
   /** Committed entries to apply, in order and without gaps. */
   committed: Entry[];
-  answers: RaftResponse[];
+  responses: RaftResponse[];
   isStatusChanged: boolean;
   /** Rejected messages, at most one per sender. */
   rejections: Rejection[];
@@ -235,12 +235,12 @@ export type Raft = {
    * The cluster's managers, as last announced by the leader outside the Raft log. Raft accepts messages from them even
    * if the local log does not list them yet (peer-filter.ts).
    */
-  named: NamedManagers;
+  announcedManagers: ManagerList;
 
   /** The number of ticks since startup. Only differences are meaningful. */
   tick: number;
   /** The tick of the last message from any member of the configuration. */
-  heardTick: number;
+  lastContactTick: number;
   electionElapsed: number;
   electionTimeout: number;
   /** True if the connection to the leader broke and no message from the leader has arrived since. */
@@ -273,7 +273,7 @@ export type Raft = {
 
   // The following fields collect the output for the next Ready.
   outbox: OutgoingMessage[];
-  answers: RaftResponse[];
+  responses: RaftResponse[];
   durable: HardState;
   newSnapshot: { meta: SnapshotMeta; pieces: Uint8Array[] | undefined } | undefined;
   isBaseChanged: boolean;
@@ -321,9 +321,9 @@ export function createRaft(
     configuration: stored.base.configuration,
     configurationIndex: 0,
     voters: [],
-    named: NO_KNOWN_MANAGERS,
+    announcedManagers: NO_KNOWN_MANAGERS,
     tick: 0,
-    heardTick: 0,
+    lastContactTick: 0,
     electionElapsed: 0,
     electionTimeout: 0,
     isLeaderSuspect: false,
@@ -341,7 +341,7 @@ export function createRaft(
     removedAtIndex: 0,
     isRemovalReported: false,
     outbox: [],
-    answers: [],
+    responses: [],
     durable: stored.hardState,
     newSnapshot: undefined,
     isBaseChanged: false,
@@ -396,7 +396,7 @@ export function step(raft: Raft, input: RaftInput): void {
       break;
     }
     case "named":
-      raft.named = input.managers;
+      raft.announcedManagers = input.managers;
       break;
     case "commit-notice":
       raft.isCommitNoticeDue = true;
@@ -434,7 +434,7 @@ function stepTick(raft: Raft, isLate: boolean): void {
     for (const progress of raft.progress.values()) progress.isHeartbeatDue = true;
   }
   for (const [nodeId, progress] of raft.progress) {
-    if (progress.leaving && raft.tick >= progress.leaving.untilTick) raft.progress.delete(nodeId);
+    if (progress.removal && raft.tick >= progress.removal.untilTick) raft.progress.delete(nodeId);
   }
   expireTransfer(raft);
   // CheckQuorum: a leader steps down when a majority stops responding. Source: thesis §6.2.
@@ -606,7 +606,7 @@ function useConfiguration(raft: Raft): void {
   for (const { nodeId, addedAtIndex } of configuration.members) {
     if (nodeId === raft.nodeId) continue;
     const existing = raft.progress.get(nodeId);
-    if (existing && !existing.leaving) continue;
+    if (existing && !existing.removal) continue;
     // The member is new, or was added again and may have an empty log, so discard any earlier progress.
     raft.progress.set(nodeId, newProgress(lastIndex(raft.log) + 1, raft.tick, addedAtIndex));
   }
@@ -627,9 +627,9 @@ function useConfiguration(raft: Raft): void {
  */
 function trackRemovedMember(raft: Raft, nodeId: NodeId): void {
   if (nodeId === raft.nodeId || findMember(raft.configuration, nodeId)) return;
-  if (raft.progress.get(nodeId)?.leaving) return;
+  if (raft.progress.get(nodeId)?.removal) return;
   const progress = newProgress(lastIndex(raft.log) + 1, raft.tick, LEAVING_EPOCH);
-  progress.leaving = {
+  progress.removal = {
     index: raft.configurationIndex,
     untilTick: raft.tick + LEAVING_ELECTIONS * raft.options.electionTicks,
   };
@@ -651,12 +651,12 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
     return;
   }
   const isAccepted = isSenderAccepted(raft, from, message.type);
-  const fault = isAccepted ? faultOf(message) : undefined;
+  const fault = isAccepted ? messageProblem(message) : undefined;
   if (!isAccepted || fault !== undefined) {
     reject(raft, from, fault);
     return;
   }
-  if (findMember(raft.configuration, from)) raft.heardTick = raft.tick;
+  if (findMember(raft.configuration, from)) raft.lastContactTick = raft.tick;
   if (message.term > raft.term && !admitHigherTerm(raft, from, message)) return;
   if (message.term < raft.term) {
     respondToLowerTerm(raft, from, message);
@@ -696,7 +696,11 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
       break;
     case "read-index-response":
       for (const read of takeForward(raft.reads, message.readId)) {
-        raft.answers.push({ type: "read-ready", requestId: read.requestId, index: message.index });
+        raft.responses.push({
+          type: "read-ready",
+          requestId: read.requestId,
+          index: message.index,
+        });
       }
       break;
     default:
@@ -961,7 +965,7 @@ function stepFollowerMessage(
     case "append-reject": {
       const { log } = raft;
       const hint = findMatchCandidate(log, message.hintIndex, message.hintTerm);
-      retreat(progress, message.previousIndex, hint.index);
+      decreaseNextIndex(progress, message.previousIndex, hint.index);
       break;
     }
     case "heartbeat-response":
@@ -1014,7 +1018,7 @@ function stepHeartbeatResponse(
   progress.readAck = Math.max(progress.readAck, message.readId);
   progress.isProbing = false;
   confirmReads(raft);
-  if (progress.leaving && message.commitIndex >= progress.leaving.index) {
+  if (progress.removal && message.commitIndex >= progress.removal.index) {
     raft.progress.delete(from);
     return;
   }
@@ -1089,7 +1093,7 @@ function commitTo(raft: Raft, index: RaftIndex): void {
     if (waiter.index > index) break;
     doneCount++;
     if (termAt(log, waiter.index) === waiter.term) {
-      raft.answers.push({ type: "committed", requestId: waiter.requestId, index: waiter.index });
+      raft.responses.push({ type: "committed", requestId: waiter.requestId, index: waiter.index });
     } else {
       dropWaiter(raft, waiter);
     }
@@ -1197,7 +1201,7 @@ function sendHeartbeat(raft: Raft, to: NodeId, progress: Progress): void {
   const commitIndex = Math.min(progress.matchIndex, raft.log.commitIndex);
   progress.isHeartbeatDue = false;
   progress.commitSent = Math.max(progress.commitSent, commitIndex);
-  const leavingIndex = progress.leaving?.index ?? 0;
+  const leavingIndex = progress.removal?.index ?? 0;
   send(raft, to, {
     type: "heartbeat",
     term: raft.term,
@@ -1234,7 +1238,7 @@ function sendSnapshotChunks(raft: Raft, to: NodeId, progress: Progress): void {
 // ---- requests -----------------------------------------------------------------------------------
 
 function refuse(raft: Raft, requestId: number | undefined, refusal: Refusal): void {
-  if (requestId !== undefined) raft.answers.push({ type: "refused", requestId, refusal });
+  if (requestId !== undefined) raft.responses.push({ type: "refused", requestId, refusal });
 }
 
 function notLeader(raft: Raft, operation: string): Refusal {
@@ -1320,7 +1324,7 @@ function stepMembershipChange(raft: Raft, change: MembershipChange, requestId: n
       refuse(raft, requestId, plan.refusal);
       break;
     case "unchanged":
-      raft.answers.push({ type: "committed", requestId, index: raft.configurationIndex });
+      raft.responses.push({ type: "committed", requestId, index: raft.configurationIndex });
       break;
     case "changed": {
       const index = appendAsLeader(raft, "configuration", encodeConfiguration(plan.configuration));
@@ -1373,7 +1377,7 @@ function confirmReads(raft: Raft): void {
   for (const round of takeConfirmedRounds(raft.reads, confirmedId)) {
     for (const read of round.reads) {
       if (isLocal(read)) {
-        raft.answers.push({ type: "read-ready", requestId: read.requestId, index: round.index });
+        raft.responses.push({ type: "read-ready", requestId: read.requestId, index: round.index });
       } else {
         const { term } = raft;
         const { readId } = read;
@@ -1430,7 +1434,7 @@ function stepTransfer(raft: Raft, requested: NodeId | undefined, requestId: numb
     return;
   }
   if (requested === raft.nodeId) {
-    raft.answers.push({ type: "done", requestId });
+    raft.responses.push({ type: "done", requestId });
     return;
   }
   const to = requested ?? bestSuccessor(raft);
@@ -1473,7 +1477,7 @@ function finishTransfer(raft: Raft): void {
   const { transfer } = raft;
   raft.transfer = undefined;
   if (transfer?.requestId !== undefined) {
-    raft.answers.push({ type: "done", requestId: transfer.requestId });
+    raft.responses.push({ type: "done", requestId: transfer.requestId });
   }
 }
 
@@ -1514,7 +1518,7 @@ function stepApplied(raft: Raft, index: RaftIndex): void {
   const { log } = raft;
   const previousIndex = log.appliedIndex;
   // A report from before a snapshot restore can still arrive, so never move the applied index backwards.
-  log.appliedIndex = Math.max(previousIndex, Math.min(index, log.handedIndex));
+  log.appliedIndex = Math.max(previousIndex, Math.min(index, log.applyingIndex));
   if (previousIndex < raft.noopIndex && log.appliedIndex >= raft.noopIndex)
     raft.isStatusChanged = true;
 }
@@ -1572,14 +1576,14 @@ export function takeReady(raft: Raft): Ready | undefined {
   if (restore) {
     // The state machine handles messages in order, so it will have restored the snapshot before it applies any later
     // entry. Count the snapshot as applied now.
-    raft.log.handedIndex = restore.meta.index;
+    raft.log.applyingIndex = restore.meta.index;
     raft.log.appliedIndex = restore.meta.index;
   }
   const committed = takeCommitted(raft);
   const isRemoved = takeRemoval(raft);
-  const { answers, isStatusChanged } = raft;
+  const { responses: answers, isStatusChanged } = raft;
   const rejections = [...raft.rejections.values()];
-  raft.answers = [];
+  raft.responses = [];
   raft.isStatusChanged = false;
   raft.rejections.clear();
   if (
@@ -1600,7 +1604,7 @@ export function takeReady(raft: Raft): Ready | undefined {
     messagesAfter,
     restore,
     committed,
-    answers,
+    responses: answers,
     isStatusChanged,
     rejections,
     isRemoved,
@@ -1667,19 +1671,19 @@ function takeCommitted(raft: Raft): Entry[] {
     log.persistedIndex, // Apply only entries that will survive a crash.
     log.appliedIndex + APPLY_PENDING_MAX,
   );
-  if (to <= log.handedIndex) return [];
+  if (to <= log.applyingIndex) return [];
   const entries = sliceEntries(log, {
-    from: log.handedIndex + 1,
+    from: log.applyingIndex + 1,
     to,
     sizeBytesMax: APPLY_BATCH_BYTES_MAX,
   });
-  log.handedIndex += entries.length;
+  log.applyingIndex += entries.length;
   return entries;
 }
 
 function takeRemoval(raft: Raft): boolean {
   if (raft.isRemovalReported || raft.removedAtIndex === 0) return false;
-  if (raft.log.handedIndex < raft.removedAtIndex) return false;
+  if (raft.log.applyingIndex < raft.removedAtIndex) return false;
   if (findMember(raft.configuration, raft.nodeId)) {
     raft.removedAtIndex = 0; // The node has been added again.
     return false;
@@ -1692,10 +1696,10 @@ function takeRemoval(raft: Raft): boolean {
 
 /** Reports whether this node is the leader and has passed all entries from earlier terms to the state machine. */
 export function isLeaderReady(raft: Raft): boolean {
-  return raft.role === "leader" && raft.log.handedIndex >= raft.noopIndex;
+  return raft.role === "leader" && raft.log.applyingIndex >= raft.noopIndex;
 }
 
-function committedMembers(log: RaftLog): NamedManagers {
+function committedMembers(log: RaftLog): ManagerList {
   const { index, configuration } = configurationAt(log, log.commitIndex);
   return { nodeIds: configuration.members.map(({ nodeId }) => nodeId), asOf: index };
 }

@@ -168,7 +168,7 @@ export type OpenOptions = {
    * manager. With several managers, losing votes or acknowledged entries would break Raft's safety.
    */
   acceptLoss?: boolean;
-  room?: DiskFullOptions;
+  diskFullOptions?: DiskFullOptions;
   /** Encrypts entries and snapshots. Without it, they are stored in plaintext. */
   sealer?: RowSealer;
   /** The WAL's preallocated size. @default WAL_BYTES */
@@ -324,7 +324,7 @@ function createLog(
   options: OpenOptions,
   loss: Loss,
 ): SqliteLog {
-  const { dir, nodeId, room: diskFullOptions = {}, sealer } = options;
+  const { dir, nodeId, diskFullOptions = {}, sealer } = options;
   const path = join(dir, FILE_NAME);
   const [check] = selectOnce<{ integrity_check: string }>(db, "PRAGMA integrity_check(1)");
   if (check?.integrity_check !== "ok") throw corruptionError(path, `${check?.integrity_check}`);
@@ -743,7 +743,7 @@ export function bootstrapBatch(nodeId: NodeId, addr: string): PersistBatch {
  * Returns the write batch that recovers a cluster's only manager after its log lost entries. The batch replaces the log
  * with a snapshot of the state at `index`. The last known Raft configuration stays in effect.
  */
-export function adoptedBatch(
+export function recoveryBatch(
   stored: StoredRaft,
   index: RaftIndex,
   snapshot: Uint8Array,

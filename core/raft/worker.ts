@@ -35,11 +35,11 @@ import {
   type Host,
   type HostInput,
   pushInput,
-  runTurn,
+  runIteration,
 } from "./host.ts";
 import { needsCommitNotice, raftStatus, type RaftResponse } from "./raft.ts";
 import {
-  adoptedBatch,
+  recoveryBatch,
   bootstrapBatch,
   forceNewClusterBatch,
   openSqliteLog,
@@ -58,7 +58,7 @@ type Init = Extract<ConsensusInput, { type: "init" }>;
 type CreateRaftTransport = (failed: (nodeId: NodeId) => void) => RaftTransport;
 
 type Worker = {
-  lines: RaftTransport | undefined;
+  transport: RaftTransport | undefined;
   server: WorkerServer<ConsensusOutput>;
   state: MessagePort;
   log: SqliteLog;
@@ -77,7 +77,7 @@ type Worker = {
 
 type ConsensusWorkerDeps = {
   /** Creates direct connections from this thread to its peers. Without it, the main thread sends all messages. */
-  makeLines?: CreateRaftTransport;
+  createTransport?: CreateRaftTransport;
   /** Validates a received snapshot, and returns the problem if there is one. By default, all snapshots are valid. */
   snapshotFault?: (data: Uint8Array) => string | undefined;
 };
@@ -113,7 +113,7 @@ async function open(
   init: Init,
   state: MessagePort,
   server: WorkerServer<ConsensusOutput>,
-  { makeLines, snapshotFault }: ConsensusWorkerDeps,
+  { createTransport: makeLines, snapshotFault }: ConsensusWorkerDeps,
 ): Promise<Worker> {
   const stateChannel = await waitForStateOpened(state);
   const { appliedIndex } = stateChannel;
@@ -145,7 +145,7 @@ async function open(
     server.notify({ type: "line-failed", nodeId });
   });
   const worker: Worker = {
-    lines: transport,
+    transport,
     server,
     state,
     log,
@@ -170,7 +170,7 @@ async function open(
           if (transport?.send(to, data) !== true) server.notify({ type: "send", to, data });
         },
         state: statePort(state),
-        answer: (response) => settle(worker, response),
+        respond: (response) => settle(worker, response),
         statusChanged: (status) => server.notify({ type: "status-changed", status }),
         removed: () => server.notify({ type: "removed" }),
         rejected: ({ from, fault }) =>
@@ -252,7 +252,7 @@ function reportDiskFull(
   // Report a loss of leadership while the write is blocked. If this node is still the leader afterwards, the Raft loop
   // reports that again.
   host.reportedLeadership = { isLeader: false, term: status.term, leaderId: undefined };
-  host.ports.state.leadership(host.reportedLeadership);
+  host.deps.state.leadership(host.reportedLeadership);
 }
 
 /**
@@ -274,7 +274,7 @@ async function recoverFromState(
       });
     },
   );
-  log.persist(adoptedBatch(log.stored, index, data));
+  log.persist(recoveryBatch(log.stored, index, data));
   log.close();
   return {
     ...reopen(),
@@ -292,7 +292,7 @@ function openLog(init: Init, diskFullOptions: DiskFullOptions): SqliteLog {
   return openSqliteLog({
     dir,
     nodeId,
-    room: diskFullOptions,
+    diskFullOptions,
     ...(init.storageKey ? { sealer: createRowSealer(init.storageKey) } : {}),
     acceptLoss: isLossAcceptable(init),
     begin: (stored, isEmpty) => {
@@ -413,7 +413,7 @@ function handle(
       worker.host.options.tailEntries = Math.max(0, input.tailEntries);
       return undefined;
     case "lines":
-      worker.lines?.configure(input.settings);
+      worker.transport?.configure(input.settings);
       return undefined;
     case "peer-unreachable":
       push(worker, { type: "peer-unreachable", nodeId: input.nodeId });
@@ -483,7 +483,7 @@ function scheduleIteration(worker: Worker): void {
   setImmediate(() => {
     worker.isIterationScheduled = false;
     if (worker.isStopped) return;
-    runTurn(worker.host);
+    runIteration(worker.host);
     planCommitNotice(worker);
     if (hasWork(worker.host)) scheduleIteration(worker);
   });
@@ -519,7 +519,7 @@ function stop(worker: Worker): void {
   clearTimeout(worker.tickTimer);
   clearTimeout(worker.noticeTimer);
   worker.isStopped = true;
-  worker.lines?.close();
+  worker.transport?.close();
   worker.state.close();
   // Exit on a later tick. The response to `stop` is posted from a microtask and must be sent first.
   setImmediate(() => {

@@ -12,7 +12,7 @@
 import type { Task } from "../objects/task.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { compareTasks, shouldRun } from "../placement/slot.ts";
-import { waitOf } from "../placement/start-order.ts";
+import { dependencyWaitOf } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { Planner } from "../store/plan.ts";
 import {
@@ -43,7 +43,7 @@ export const planSchedule: Planner = (input) => {
   for (const task of pending) {
     const service = input.view.service(task.serviceId);
     if (service && !waits.has(service.id)) {
-      waits.set(service.id, waitOf(input.view, service)?.message);
+      waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
     }
     const wait = waits.get(task.serviceId);
     if (wait !== undefined) {

@@ -33,7 +33,7 @@ const IMAGE_LENGTH_MAX = 1_024;
 export type SplitPlan = {
   proposals: { id: string; data: Uint8Array }[];
   /** The actions that are too large for a log entry, each named as `<table> <id>`. */
-  oversized: { what: string; bytes: number }[];
+  oversized: { objectName: string; bytes: number }[];
 };
 
 /**
@@ -84,7 +84,7 @@ export function splitPlan(
       take(proposal);
       continue;
     }
-    result.oversized.push({ what: nameOf(action), bytes: size });
+    result.oversized.push({ objectName: nameOf(action), bytes: size });
     if (action.type !== "create" || action.table !== "task") continue;
     const err = `Cannot store the task: its size of ${size} bytes exceeds the limit of ${PROPOSAL_BYTES_MAX}; make the service's spec smaller, for example by moving data into configs`;
     take(encode([{ type: "create", table: "task", object: rejectedTask(action.object, err) }]));

@@ -58,7 +58,7 @@ export function nodeLevel(node: Pick<NodeObject, "level">): number {
 }
 
 /** Returns the error with which a manager responds when its binary is older than the cluster's feature level. */
-export function outdated(level: number): ClusterError {
+export function outdatedBinaryError(level: number): ClusterError {
   return new ClusterError(
     "unavailable",
     `This host's shoal is older than its cluster (it supports feature level ${OWN_LEVEL}, the cluster requires ${level}): install the cluster's version on this host. Until then this manager is inactive, but its containers, connections and published ports keep working`,

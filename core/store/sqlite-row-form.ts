@@ -15,14 +15,14 @@ export type RowEncoding = {
   /** Returns the value stored in the `name` column for lookups by this name. */
   nameOf(name: string): string;
   /** Reports whether a stored row body is in this encoding (plaintext or encrypted). */
-  isOf(body: string): boolean;
+  matches(body: string): boolean;
 };
 
 export const PLAINTEXT_ROWS: RowEncoding = {
   seal: (_, { body }) => body,
   open: (_, { body }) => body,
   nameOf: (name) => name,
-  isOf: (body) => !isSealedText(body),
+  matches: (body) => !isSealedText(body),
 };
 
 /**
@@ -59,6 +59,6 @@ export function sealedRows(sealer: RowSealer, isReader = false): RowEncoding {
       return body;
     },
     nameOf: (name) => sealer.tokenOf(name),
-    isOf: isSealedText,
+    matches: isSealedText,
   };
 }

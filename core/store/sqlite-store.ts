@@ -99,7 +99,7 @@ export type StateStore = {
    * Applies committed entries in memory. Duplicates (at or below the applied index) are skipped, and a gap fails an
    * assertion.
    */
-  takeEntries(entries: readonly Entry[]): AppliedBatch;
+  applyInMemory(entries: readonly Entry[]): AppliedBatch;
   /**
    * Writes all changes applied since the last call, in one transaction.
    * @throws on a disk error. Memory is then ahead of the file, so the worker must exit.
@@ -299,7 +299,7 @@ function stateStore(
     get appliedIndex() {
       return rows.index;
     },
-    takeEntries,
+    applyInMemory: takeEntries,
     persist,
     applyEntries: (entries) => {
       const batch = takeEntries(entries);
@@ -470,7 +470,7 @@ function* storedBodies(
       if (typeof body !== "string" || checksumOf(values) !== checksum) {
         throw new UnusableStateError(`${table} ${row["id"]} does not match its checksum`);
       }
-      if (!encoding.isOf(body)) throw encodingMismatchError(isSealedText(body));
+      if (!encoding.matches(body)) throw encodingMismatchError(isSealedText(body));
       // The schema guarantees these column types.
       const { id, version } = row as { id: string; version: number };
       yield { table, body: encoding.open(table, { id, version, body }) };

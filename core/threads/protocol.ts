@@ -38,7 +38,7 @@ export type RaftStatus = {
   commitIndex: RaftIndex;
   appliedIndex: RaftIndex;
   /** The members of the committed configuration, including learners. Version 0.1.0 does not send this field. */
-  settled?: NamedManagers;
+  settled?: ManagerList;
   members: (Member & {
     /**
      * Set only on the leader. `matchIndex` is the last log index that the member acknowledged. `isReachable` is true if
@@ -50,7 +50,7 @@ export type RaftStatus = {
 };
 
 /** The IDs of the Raft members (managers) as of the log entry with index `asOf`. */
-export type NamedManagers = { nodeIds: readonly NodeId[]; asOf: RaftIndex };
+export type ManagerList = { nodeIds: readonly NodeId[]; asOf: RaftIndex };
 
 // ---- main ↔ consensus -------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ export type ConsensusInput =
    * from these managers even if the local log does not list them yet (raft/peer-filter.ts). Sent before the first
    * `peer-message` and whenever the list changes.
    */
-  | { type: "named"; managers: NamedManagers }
+  | { type: "named"; managers: ManagerList }
   /**
    * Notification: the transport failed to deliver a message to this peer. It is only a hint; not every loss is
    * reported.

@@ -7,7 +7,7 @@ import {
   ownerOn,
 } from "../endpoints/name-table.ts";
 import { type DnsAnswer, networksOfClient } from "./answer.ts";
-import type { PlainContainer } from "./plain-containers.ts";
+import type { StandaloneContainer } from "./plain-containers.ts";
 import { ENGINE_RESOLVER } from "./resolv-conf-redirect.ts";
 import type { Resolver } from "./upstream.ts";
 
@@ -17,12 +17,12 @@ export type DnsClient = {
   address: string;
   /** The client's overlay networks, in lookup order. */
   networks: NetworkNames[];
-  container: PlainContainer | undefined;
+  container: StandaloneContainer | undefined;
   /**
    * Set if the container's resolv.conf points at this DNS server and the query came directly from the container, not
    * through Docker's embedded resolver.
    */
-  redirect: PlainContainer["redirect"];
+  redirect: StandaloneContainer["redirect"];
 };
 
 /**
@@ -33,7 +33,7 @@ export function dnsClientAt(
   names: NameTable,
   address: string,
   gateway: string,
-  container: PlainContainer | undefined,
+  container: StandaloneContainer | undefined,
 ): DnsClient {
   if (!container) {
     return { address, networks: networksOfClient(names, address), container, redirect: undefined };
@@ -54,7 +54,11 @@ export function dnsClientAt(
  * settings. This applies only to containers whose resolv.conf points directly at this server. Two kinds of name are
  * passed on: names of containers on host-local networks, and names that the cluster does not know.
  */
-export function isForEngine({ redirect }: DnsClient, name: string, answer: DnsAnswer): boolean {
+export function shouldUseEngineResolver(
+  { redirect }: DnsClient,
+  name: string,
+  answer: DnsAnswer,
+): boolean {
   if (!redirect) return false;
   if (redirect.localNames.includes(name.toLowerCase().replace(/\.$/, ""))) return true;
   if (redirect.isEngineUpstreamGone) return false;

@@ -13,7 +13,7 @@ import { redirectResolvConf, type ResolvConfRedirect } from "./resolv-conf-redir
 
 const FILE_NAME = "dns-containers.json";
 
-export type PlainContainer = {
+export type StandaloneContainer = {
   id: string;
   /** The container's IPv4 address on each overlay network. */
   addresses: string[];
@@ -39,33 +39,33 @@ export type PlainContainer = {
   };
 };
 
-export type PlainContainersConfig = {
+export type StandaloneContainersConfig = {
   engineSocket: string;
   /** The DNS servers from dockerd's `dns` setting. They replace the host's DNS servers for all containers. */
   engineServers: string[];
-  containers: PlainContainer[];
+  containers: StandaloneContainer[];
 };
 
-export type PlainContainers = {
-  at(address: string): PlainContainer | undefined;
+export type StandaloneContainers = {
+  at(address: string): StandaloneContainer | undefined;
   /** Returns the path of the Docker Engine's socket, or undefined if the main thread has never sent it. */
   engineSocket(): string | undefined;
   engineServers(): readonly string[];
   /** Replaces the list of containers. Returns an error message for each file that could not be written or watched. */
-  set(config: PlainContainersConfig): string[];
+  set(config: StandaloneContainersConfig): string[];
   stop(): void;
 };
 
 /**
  * Creates the list of standalone containers, initialized from the copy that the previous agent process saved in `dir`.
  */
-export function openPlainContainers(dir: string): PlainContainers {
+export function openStandaloneContainers(dir: string): StandaloneContainers {
   const path = join(dir, FILE_NAME);
-  let current: PlainContainersConfig | undefined;
-  let byAddress = new Map<string, PlainContainer>();
+  let current: StandaloneContainersConfig | undefined;
+  let byAddress = new Map<string, StandaloneContainer>();
   const redirects = new Map<string, { gateway: string; file: ResolvConfRedirect }>();
 
-  const apply = (config: PlainContainersConfig): string[] => {
+  const apply = (config: StandaloneContainersConfig): string[] => {
     current = config;
     byAddress = new Map(
       config.containers.flatMap((container) =>
@@ -128,10 +128,10 @@ export function openPlainContainers(dir: string): PlainContainers {
   };
 }
 
-function load(path: string): PlainContainersConfig | undefined {
+function load(path: string): StandaloneContainersConfig | undefined {
   try {
     // The cast is safe because only `set` above writes this file.
-    const config = JSON.parse(readText(path) ?? "") as PlainContainersConfig;
+    const config = JSON.parse(readText(path) ?? "") as StandaloneContainersConfig;
     return config.containers.every(({ addresses }) => Array.isArray(addresses))
       ? config
       : undefined;

@@ -2,7 +2,7 @@
  * The messages that the DNS thread receives from the main thread and, over a separate port, from the overlay networking
  * (mesh) thread.
  */
-import type { PlainContainersConfig } from "./plain-containers.ts";
+import type { StandaloneContainersConfig } from "./plain-containers.ts";
 import type { DnsCounts, DnsServer } from "./server.ts";
 
 /**
@@ -24,7 +24,7 @@ export type DnsInput =
   /** Transfers the MessagePort on which the overlay networking thread sends `DnsLinkInput`. The reply is `done`. */
   | { type: "link" }
   /** Replaces the list of standalone containers. Replies `containers-set` once their resolv.conf files are patched. */
-  | { type: "containers"; config: PlainContainersConfig }
+  | { type: "containers"; config: StandaloneContainersConfig }
   | { type: "status" }
   /** Stops the server and replies `done`. */
   | { type: "stop" };

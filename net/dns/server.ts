@@ -10,8 +10,13 @@ import type { NameTable } from "../endpoints/name-table.ts";
 import { answerQuestion } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
 import { createContainerResolver, type FindNamespace } from "./container-resolver.ts";
-import { allowedResolvers, dnsClientAt, engineResolver, isForEngine } from "./forwarding.ts";
-import type { PlainContainers } from "./plain-containers.ts";
+import {
+  allowedResolvers,
+  dnsClientAt,
+  engineResolver,
+  shouldUseEngineResolver,
+} from "./forwarding.ts";
+import type { StandaloneContainers } from "./plain-containers.ts";
 import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
 
 const BIND_RETRY_MS = 1_000;
@@ -41,7 +46,7 @@ export type DnsServerOptions = {
   port: number;
   /** The index of the cluster's DNS names. The caller updates it in place while the server runs. */
   names: NameTable;
-  containers?: Pick<PlainContainers, "at" | "engineSocket" | "engineServers">;
+  containers?: Pick<StandaloneContainers, "at" | "engineSocket" | "engineServers">;
   findNamespace?: FindNamespace;
   resolvers?: () => Promise<Resolver[]>;
 };
@@ -208,8 +213,8 @@ function createResponder(
     const forward = (servers: Resolver[] | "none" | undefined) =>
       servers === "none"
         ? Promise.resolve(undefined)
-        : upstream.ask({ query: bytes, transport, clientAddress: source, servers });
-    if (isForEngine(client, query.question.name, answer)) {
+        : upstream.forward({ query: bytes, transport, clientAddress: source, servers });
+    if (shouldUseEngineResolver(client, query.question.name, answer)) {
       counts.forwarded += 1;
       // If Docker's resolver fails to resolve the name, for example because the local container is stopped, fall back
       // to the cluster's record of the same name.

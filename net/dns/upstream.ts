@@ -36,7 +36,7 @@ export type Upstream = {
    * Forwards a query and returns the response with the original ID, or undefined if no server responded. If `servers`
    * is given, those servers are used instead of the host's.
    */
-  ask(question: {
+  forward(question: {
     query: Uint8Array;
     transport: "udp" | "tcp";
     clientAddress: string;
@@ -195,7 +195,7 @@ export function startUpstream(
   };
 
   return {
-    ask: async ({ query, transport, clientAddress, servers }) => {
+    forward: async ({ query, transport, clientAddress, servers }) => {
       const clientInFlight = inFlightByClient.get(clientAddress) ?? 0;
       if (isStopped || inFlight >= IN_FLIGHT_MAX || clientInFlight >= IN_FLIGHT_PER_CLIENT_MAX)
         return undefined;

@@ -14,7 +14,7 @@ import { loadTable, type MeshTable } from "../endpoints/table.ts";
 import { changeNames, createNameTable, type NameChange } from "../endpoints/name-table.ts";
 import { nameItems } from "../endpoints/name-change.ts";
 import type { FindNamespace } from "./container-resolver.ts";
-import { openPlainContainers, type PlainContainers } from "./plain-containers.ts";
+import { openStandaloneContainers, type StandaloneContainers } from "./plain-containers.ts";
 import { setThreadNice } from "./priority.ts";
 import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
 import { startDnsServer } from "./server.ts";
@@ -32,7 +32,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   setThreadNice(NICE);
   const names = createNameTable();
   let server: ReturnType<typeof startDnsServer> | undefined;
-  let containers: PlainContainers | undefined;
+  let containers: StandaloneContainers | undefined;
   let link: MessagePort | undefined;
 
   // The messages from the overlay networking thread that have not been applied yet. They are applied in short time
@@ -78,7 +78,7 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
   const init = async (dir: string, port: number): Promise<DnsAnswer> => {
     const table = await loadTable(dir);
     changeNames(names, { put: nameItems(table), removed: [] });
-    containers = openPlainContainers(dir);
+    containers = openStandaloneContainers(dir);
     server = startDnsServer({ port, names, containers, findNamespace });
     server.setAddresses(localGateways(table));
     if (queue.length > 0) scheduleSlice();

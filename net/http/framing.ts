@@ -52,7 +52,7 @@ export type HeadReader = {
    */
   push(bytes: Uint8Array, offset: number): { head?: Uint8Array; end: number };
   /** Returns how many bytes of an incomplete header block are buffered. */
-  heldBytes(): number;
+  bufferedBytes(): number;
 };
 
 /** Creates a reader that extracts the start line and headers of each HTTP message on one connection. */
@@ -73,7 +73,7 @@ export function createHeadReader(): HeadReader {
     heldBytes += bytes.length;
   };
   return {
-    heldBytes: () => heldBytes,
+    bufferedBytes: () => heldBytes,
     push(bytes, offset) {
       const previousBytes = heldBytes;
       if (previousBytes === 0) {

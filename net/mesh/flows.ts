@@ -103,16 +103,16 @@ export type Flow = {
   /** The source address of replies, in hex. */
   replySource: string;
   /**
-   * The original destination address, in hex. `askedPort` is the original destination port, or 0 for protocols without
-   * ports.
+   * The original destination address, in hex. `destinationPort` is the original destination port, or 0 for protocols
+   * without ports.
    */
-  asked: string;
-  askedPort: number;
+  destination: string;
+  destinationPort: number;
   protocol: number;
   /** True if DNAT was applied, so that replies come from an address other than the original destination. */
   isTranslated: boolean;
   /** True if the flow is a closed TCP connection. The kernel keeps such entries for two minutes. */
-  isOver: boolean;
+  isClosed: boolean;
   /** The netlink attributes that identify the flow for deletion. */
   name: Buffer;
 };
@@ -133,11 +133,11 @@ export function parseFlow(family: Family, attributes: Buffer): Flow | undefined 
   return {
     family,
     replySource: source.toString("hex"),
-    asked: asked.toString("hex"),
-    askedPort: within(protocol, PROTOCOL_TARGET_PORT)?.readUInt16BE(0) ?? 0,
+    destination: asked.toString("hex"),
+    destinationPort: within(protocol, PROTOCOL_TARGET_PORT)?.readUInt16BE(0) ?? 0,
     protocol: within(protocol, PROTOCOL_NUMBER)?.[0] ?? 0,
     isTranslated: !source.equals(asked),
-    isOver: TCP_CLOSED_STATES.includes(state),
+    isClosed: TCP_CLOSED_STATES.includes(state),
     name: Buffer.concat([
       nestedAttribute(FLOW.reply, [reply]),
       ...(zone ? [attribute(FLOW.zone, zone)] : []),
@@ -248,7 +248,7 @@ export function kernelFlows(namespacePath?: string): Flows {
         const found: Flow[] = [];
         await list(netlink, family, Buffer.alloc(0), (flow) => {
           if (flow.isTranslated !== isTranslated || found.length >= FLOWS_MAX) return;
-          const { protocol, askedPort, asked } = flow;
+          const { protocol, destinationPort: askedPort, destination: asked } = flow;
           const isMatch =
             (addresses.has(asked) && ports.has(`${protocol} ${askedPort}`)) ||
             (protocol === PROTOCOL_NUMBERS.udp && services?.has(asked) === true);

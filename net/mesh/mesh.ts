@@ -312,7 +312,7 @@ function createEncryptionReporter(
       lastReported = text;
       // Schedule a retry for postponed IPsec changes. They may be waiting for a backoff to end, or for peers to receive
       // this node's new keys.
-      const waitMs = encryption.nextRoundInMs();
+      const waitMs = encryption.nextReconcileInMs();
       clearTimeout(timer);
       if (waitMs !== undefined) timer = setTimeout(scheduleReconcile, waitMs);
     },

@@ -83,7 +83,7 @@ export function createStaleFlowCleaner(flows: Flows, fail: (message: string) => 
     const queries = [...reopened.splice(0), ...afterRepair];
     afterRepair = [];
     const found = await flows.find(new Set(batch.keys()));
-    const isDue = (flow: Flow) => flow.isOver || batch.get(flowSource(flow)) === "all";
+    const isDue = (flow: Flow) => flow.isClosed || batch.get(flowSource(flow)) === "all";
     await flows.delete(found.filter(isDue));
     for (const query of queries) await flows.delete(await flows.findByDestination(query));
     for (const { query, classify } of closed.splice(0)) {

@@ -23,7 +23,7 @@ export type ProvenTime = { fromMs: UnixMs; untilMs: UnixMs };
  * @throws {ClusterError} with code `unauthenticated` if the proof is invalid. Errors from connectRpc and from the
  * manager are also thrown.
  */
-export async function askTime(options: {
+export async function fetchTrustedTime(options: {
   addr: string;
   tls: TlsIdentity;
   timeoutMs: number;

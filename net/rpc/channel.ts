@@ -89,7 +89,7 @@ export type RpcChannel = OwnedConnection & {
    */
   readonly hello: PeerHello;
   /** Processes one encoded message from the peer. */
-  take(payload: Uint8Array): void;
+  receive(payload: Uint8Array): void;
   close(reason: string, code?: ErrorReason): void;
 };
 
@@ -225,7 +225,7 @@ export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
     get hello() {
       return hello;
     },
-    take: receiver.take,
+    receive: receiver.take,
   };
 }
 

@@ -280,8 +280,8 @@ export function openSocket(
 
 /**
  * Creates the error for a manager whose certificate has expired. The error is retryable: a manager that was powered off
- * renews its certificate once the cluster has a leader. A wrong clock on this host can also cause the error; askTime()
- * detects that case.
+ * renews its certificate once the cluster has a leader. A wrong clock on this host can also cause the error;
+ * fetchTrustedTime() detects that case.
  */
 function expiredCertificateError(addr: string, expiry: CertificateExpiry): ClusterError {
   return new ClusterError(

@@ -86,7 +86,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
   };
 
   socket.on("data", (chunk: Uint8Array) => {
-    keepalive.heard();
+    keepalive.recordActivity();
     options.onBytes?.(chunk.length);
     let payloads: Uint8Array[];
     try {
@@ -99,7 +99,7 @@ export function createConnection(options: ConnectionOptions): OwnedConnection {
     for (const payload of payloads) {
       if (channel.isClosed) return;
       if (relayHandler && !isConnectionControl(payload)) relayHandler(payload);
-      else channel.take(payload);
+      else channel.receive(payload);
     }
   });
   socket.on("error", (error) => close(describe(error)));

@@ -22,7 +22,7 @@ export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
 
 export type Keepalive = {
   /** Records that data has arrived from the peer. */
-  heard(): void;
+  recordActivity(): void;
   /**
    * Changes the keepalive interval. If the new interval differs from the current one, the count of missed keepalives is
    * reset.
@@ -53,7 +53,7 @@ export function startKeepalive(options: {
   };
   let timer = setInterval(tick, tickMs);
   return {
-    heard: () => {
+    recordActivity: () => {
       missedTicks = 0;
     },
     setTick: (ms) => {

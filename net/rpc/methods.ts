@@ -6,7 +6,7 @@ import { z } from "zod";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
-import type { NamedManagers, RaftStatus } from "../../core/threads/protocol.ts";
+import type { ManagerList, RaftStatus } from "../../core/threads/protocol.ts";
 import {
   type MethodDeclaration,
   type MethodTypes,
@@ -29,7 +29,7 @@ import {
   count,
   DETACH_MAX,
   encryption,
-  FORM_BYTES_MAX,
+  BOOTSTRAP_BYTES_MAX,
   LAYER_DIGEST,
   LOG_TASKS_MAX,
   layerSource,
@@ -76,7 +76,7 @@ type SessionOpened = {
   isQuiet?: boolean;
   heartbeatPeriodMs: number;
   managers: ManagerAddress[];
-  named?: NamedManagers;
+  named?: ManagerList;
   /**
    * The cluster's feature level, a number that identifies which features are enabled (core/store/levels.ts). Managers
    * on version 0.1.0 omit it.
@@ -133,7 +133,7 @@ const PROTOCOL_METHODS = {
    */
   form: {
     role: "any",
-    params: z.object({ sealed: bytes.refine((sealed) => sealed.length <= FORM_BYTES_MAX) }),
+    params: z.object({ sealed: bytes.refine((sealed) => sealed.length <= BOOTSTRAP_BYTES_MAX) }),
     result: returns<{ sealed: Uint8Array }>(),
   },
   /**
@@ -194,7 +194,7 @@ const PROTOCOL_METHODS = {
     // - `named`: the IDs of the Raft members.
     // - `generation`: the sequence number of the last assignment update sent to the node.
     // Managers on version 0.1.0 omit `named` and `generation`.
-    result: returns<{ managers: ManagerAddress[]; named?: NamedManagers; generation?: number }>(),
+    result: returns<{ managers: ManagerAddress[]; named?: ManagerList; generation?: number }>(),
   },
   "report-status": {
     role: "worker",

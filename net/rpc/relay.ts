@@ -42,7 +42,7 @@ export type Relay = {
    * Stops relaying node sessions. Called when this manager becomes the leader, or the cluster is too small to need
    * relays.
    */
-  rest(): void;
+  pause(): void;
   /**
    * Opens a session with the leader on behalf of a node, and then relays all of that node's messages.
    * @throws {ClusterError} with code `not-leader` if there is no connection to a leader. Errors from the leader are
@@ -162,7 +162,7 @@ export function createRelay(options: {
       isRefused = false;
       connectWithRetry(next).catch(crash);
     },
-    rest: pause,
+    pause,
     open: async (params, connection) => {
       let isDisconnected = false;
       connection.onClose(() => {

@@ -81,12 +81,12 @@ export function noteToAll<N extends RpcNote>(
 
 /**
  * Creates the leader's end of the node sessions that other managers relay.
- * - `mustTake` throws if the given manager is not currently allowed to relay.
+ * - `checkMayRelay` throws if the given manager is not currently allowed to relay.
  * - `serving` returns the RPC handlers for the relayed nodes.
  * - `onSilent` receives the nodes whose relaying manager is unresponsive or disconnected.
  */
 export function createRelayed(options: {
-  mustTake(manager: RpcConnection): void;
+  checkMayRelay(manager: RpcConnection): void;
   serving(): Omit<ServingOptions, "respond">;
   onSilent(nodes: RpcConnection[]): void;
 }): Relayed {
@@ -132,13 +132,13 @@ export function createRelayed(options: {
     { id, message }: RpcNotes["relay-up"]["body"],
     connection: RpcConnection,
   ) => {
-    relays.get(connection)?.nodes.get(id)?.take(message);
+    relays.get(connection)?.nodes.get(id)?.receive(message);
   };
 
   return {
     handlers: {
       "relay-begin": async (_params, connection) => {
-        options.mustTake(connection);
+        options.checkMayRelay(connection);
         const nodes: RelayState["nodes"] = new Map();
         const state = { nodes, missedChecks: 0 };
         relays.set(connection, state);
@@ -152,7 +152,7 @@ export function createRelayed(options: {
         return {};
       },
       "relay-open": async (params, connection) => {
-        options.mustTake(connection);
+        options.checkMayRelay(connection);
         const { handlers = {}, admit } = options.serving();
         const nodes = relays.get(connection)?.nodes;
         const openSession = handlers["session-open"];

@@ -16,7 +16,7 @@ import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/ob
 import { SHUTDOWN_PHASES } from "../../core/objects/host-shutdown.ts";
 
 /** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
-export const FORM_BYTES_MAX = 4_096;
+export const BOOTSTRAP_BYTES_MAX = 4_096;
 /** The maximum number of network attachments in one `detach` request. */
 export const DETACH_MAX = 1_000;
 /**

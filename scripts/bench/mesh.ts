@@ -19,7 +19,7 @@ import {
   type PlanMemory,
   planMesh,
 } from "../../net/mesh/plan/plan.ts";
-import { chooseBackend, makeBackend } from "../../net/mesh/backends/probe.ts";
+import { chooseBackend, createBackend } from "../../net/mesh/backends/probe.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
 import { measureMeshTraffic } from "./mesh-traffic.ts";
@@ -193,7 +193,7 @@ async function measureBackend(
   sizes: number[],
 ): Promise<BenchRow[]> {
   const rows: BenchRow[] = [];
-  const make = () => makeBackend(name, run, namespacePath);
+  const make = () => createBackend(name, run, namespacePath);
   for (const size of sizes) {
     const backend = await chooseBackend(name, make, { hasBrNetfilter: true });
     const table = benchTable(size);

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { systemRandom } from "../../agent/host/random.ts";
 import { newId } from "../../core/ids.ts";
-import { type ServiceSpec, TASKS_OF_SERVICE_MAX } from "../../core/objects/service.ts";
+import { type ServiceSpec, TASKS_PER_SERVICE_MAX } from "../../core/objects/service.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import { encodeProposal } from "../../core/store/proposal.ts";
 import { connectRpc } from "../../net/rpc/client.ts";
@@ -120,7 +120,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
   });
 
   const networkId = newId(systemRandom);
-  const bigIds = Array.from({ length: Math.ceil(tasks / TASKS_OF_SERVICE_MAX) }, () =>
+  const bigIds = Array.from({ length: Math.ceil(tasks / TASKS_PER_SERVICE_MAX) }, () =>
     newId(systemRandom),
   );
   const [smallId, smallNetworkId] = [newId(systemRandom), newId(systemRandom)];
@@ -130,8 +130,8 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
   ]);
   await step(`${tasks} tasks run, every host balances over all`, async () => {
     for (const [at, id] of bigIds.entries()) {
-      const before = at * TASKS_OF_SERVICE_MAX;
-      const replicas = Math.min(tasks - before, TASKS_OF_SERVICE_MAX);
+      const before = at * TASKS_PER_SERVICE_MAX;
+      const replicas = Math.min(tasks - before, TASKS_PER_SERVICE_MAX);
       const spec = serviceSpec(`big${at}`, { image: "big:1", replicas, networkId });
       spec.EndpointSpec = { Ports: [{ TargetPort: 80, PublishedPort: 8080 + at }] };
       await propose(bench, [{ type: "create", table: "service", object: { id, spec } }]);

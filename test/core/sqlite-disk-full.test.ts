@@ -21,7 +21,7 @@ afterEach(() => rmSync(dir, { recursive: true, force: true }));
 function fullError(): Error {
   const disk = smallDisk(MIB);
   try {
-    const log = openSqliteLog({ dir: disk.dir, nodeId: "a", room: { wait: stop } });
+    const log = openSqliteLog({ dir: disk.dir, nodeId: "a", diskFullOptions: { wait: stop } });
     disk.fill();
     try {
       log.persist(batchOf(1));
@@ -92,7 +92,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
       writeFileSync(ballastPath, new Uint8Array(MIB));
       const told: boolean[] = [];
       const room = { ballastPath, onFull: (isFull: boolean) => told.push(isFull), wait: stop };
-      const log = openSqliteLog({ dir: disk.dir, nodeId: "a", room });
+      const log = openSqliteLog({ dir: disk.dir, nodeId: "a", diskFullOptions: room });
       disk.fill();
       log.persist(batchOf(1));
       log.close();
@@ -111,7 +111,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
       const log = openSqliteLog({
         dir: disk.dir,
         nodeId: "a",
-        room: {
+        diskFullOptions: {
           onFull: (isFull) => said.push(`full ${isFull}`),
           wait: () => {
             waits++;
@@ -173,7 +173,7 @@ describe.skipIf(process.getuid?.() !== 0)("on a full disk", () => {
       const log = openSqliteLog({
         dir: disk.dir,
         nodeId: "a",
-        room: {
+        diskFullOptions: {
           freeBytes: () => frees.shift() ?? stop(),
           wait: () => {
             waits++;

@@ -2,7 +2,7 @@
  * A simulated manager: the real Raft code and host loop over a fake disk, network and state machine. It can crash at a
  * chosen step of the loop, and restarts from its disk.
  */
-import { createHost, type Host, hasWork, pushInput, runTurn } from "../../core/raft/host.ts";
+import { createHost, type Host, hasWork, pushInput, runIteration } from "../../core/raft/host.ts";
 import type { HostInput, HostDeps } from "../../core/raft/host.ts";
 import {
   needsCommitNotice,
@@ -11,7 +11,7 @@ import {
   type StoredRaft,
 } from "../../core/raft/raft.ts";
 import { NO_KNOWN_MANAGERS } from "../../core/raft/peer-filter.ts";
-import type { NamedManagers, RaftStatus } from "../../core/threads/protocol.ts";
+import type { ManagerList, RaftStatus } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
 import type { Disk } from "./disk.ts";
 import type { Faults } from "./faults.ts";
@@ -65,7 +65,7 @@ export type SimNode = {
   /** The term of the last candidacy that was seen. */
   candidateTerm: number;
   /** The managers as last reported over the node's session. The list survives restarts. */
-  named: NamedManagers;
+  named: ManagerList;
   /** For a former member: its Raft state at the time of its removal. */
   past: StoredRaft | undefined;
 };
@@ -195,7 +195,7 @@ function turn(node: SimNode, host: Host, context: NodeContext): void {
   const { events, world } = context;
   node.turnMs = 0;
   try {
-    runTurn(host);
+    runIteration(host);
   } catch (error) {
     // Check the node anyway, because its peers may have seen decisions that it made before crashing.
     events.observe(node);
@@ -294,7 +294,7 @@ function createPorts(node: SimNode, context: NodeContext): HostDeps {
         report({ type: "state-snapshot", index: appliedIndex, data: takeSnapshot(node.state) });
       },
     },
-    answer: (answer) => events.answer(node, answer),
+    respond: (answer) => events.answer(node, answer),
     statusChanged: (status: RaftStatus) => {
       const leader = status.isLeader ? "leads" : `follows ${status.leaderId ?? "nobody"}`;
       const members = status.members

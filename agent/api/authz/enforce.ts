@@ -50,7 +50,7 @@ type Choose = NonNullable<ProxyUpstreams["choose"]>;
 /** Dependencies for locating task containers and recording audit events. */
 export type EnforcerDeps = {
   node: Pick<ApiDeps, "logs" | "writeEventLog">;
-  visits: ContainerAudit;
+  audit: ContainerAudit;
 };
 
 /**
@@ -107,7 +107,7 @@ export function createRoleEnforcer(
       const rejection = await rejectPrivilegedExec(caller, readBody);
       if (rejection) return rejection;
     }
-    const entry = deps?.visits({ method: request.method, call, client }, lookup.found);
+    const entry = deps?.audit({ method: request.method, call, client }, lookup.found);
     if (entry) deps?.node.writeEventLog(entry);
     const route = await forward(lookup.found, call, args);
     if (!isExec || "status" in route) return route;

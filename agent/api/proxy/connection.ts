@@ -235,7 +235,7 @@ class ClientConnection implements ServedClient {
     if (head) {
       this.#stopHeadTimer();
       this.#beginExchange(head);
-    } else if (this.#heads.heldBytes() > HEAD_BYTES_MAX) {
+    } else if (this.#heads.bufferedBytes() > HEAD_BYTES_MAX) {
       this.#reject(431, `Cannot read the request: its headers exceed ${HEAD_BYTES_MAX} bytes`);
     } else {
       const { headTimeoutMs } = this.#limiter;

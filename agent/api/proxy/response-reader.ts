@@ -38,7 +38,7 @@ export function createResponseReader(method: string, mayHijack: boolean): Respon
         }
         const { head, end } = heads.push(bytes, offset);
         offset = end;
-        if (!head) return heads.heldBytes() > HEAD_BYTES_MAX ? "endless-head" : "open";
+        if (!head) return heads.bufferedBytes() > HEAD_BYTES_MAX ? "endless-head" : "open";
         const response = parseResponseHead(head, method);
         if (!response) {
           // The response is not HTTP/1, so its end is unknown. Forward bytes until the connection closes.

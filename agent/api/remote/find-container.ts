@@ -22,13 +22,13 @@ export type FoundContainer = {
  * The result of a lookup: the container, or undefined if nothing matches. If the reference names something else, such
  * as a service, `hint` explains that to the user.
  */
-export type Finding = { found: FoundContainer } | { hint: string } | undefined;
+export type ContainerLookup = { found: FoundContainer } | { hint: string } | undefined;
 
 /**
  * Finds a container by task name, such as `web.2` or `web.2.<task id>`. Splitting at dots is safe because service names
  * contain none.
  */
-export function findByName(view: ClusterView, ref: string): Finding {
+export function findByName(view: ClusterView, ref: string): ContainerLookup {
   const [serviceName = "", slot, taskId, ...extra] = ref.split(".");
   const service = view.serviceByName(serviceName);
   if (!service || extra.length > 0) return taskIdHint(view, ref);
@@ -53,7 +53,7 @@ export function findByName(view: ClusterView, ref: string): Finding {
 }
 
 /** Finds a container by ID or ID prefix. Scans all tasks. */
-export function findById(view: ClusterView, ref: string): Finding {
+export function findById(view: ClusterView, ref: string): ContainerLookup {
   const tasks = view.tasks().filter((task) => task.status.container?.id.startsWith(ref));
   const [first, second] = tasks;
   if (second) return { hint: "the ID prefix matches several containers" };
@@ -90,12 +90,12 @@ export function findOnNode(
  * If `ref` is a task ID, returns a hint to use the task's name instead. A task ID must not resolve to a container, or
  * `docker inspect TASK_ID` would show the container rather than the task.
  */
-function taskIdHint(view: ClusterView, ref: string): Finding {
+function taskIdHint(view: ClusterView, ref: string): ContainerLookup {
   const task = view.task(ref);
   return task && { hint: `this is a task ID; use ${shortName(view, task)} instead` };
 }
 
-function containerOf(view: ClusterView, task: Task): Finding {
+function containerOf(view: ClusterView, task: Task): ContainerLookup {
   const { nodeId, status } = task;
   if (nodeId === undefined || !status.container) return undefined;
   const node = view.node(nodeId);

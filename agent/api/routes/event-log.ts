@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { EventLogEntry } from "../../event-log/entry.ts";
 import {
-  lastingFacts,
+  stateAttributes,
   type CurrentObject,
   type HistoricalCluster,
   objectsAt,
@@ -119,5 +119,5 @@ function currentObject(
   id: string,
   { name, tracked: attributes }: ReturnType<typeof describeNode>,
 ): CurrentObject {
-  return { id, name: name || id, facts: lastingFacts(attributes) };
+  return { id, name: name || id, facts: stateAttributes(attributes) };
 }

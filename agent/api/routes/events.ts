@@ -71,21 +71,23 @@ export const EVENT_ROUTES = [
           ? mergedBody({
               engine,
               onEnd,
-              past: deps.clusterEvents.recent().filter(isSince(c.req.query("since"), deps.nowMs())),
+              pastEvents: deps.clusterEvents
+                .recent()
+                .filter(isSince(c.req.query("since"), deps.nowMs())),
               listen: (handler) => deps.clusterEvents.listen(handler),
               includes: (event) =>
                 isBeforeUntil(event) &&
                 matches(event, filters) &&
                 isVisibleEvent(event, caller?.stacks),
-              mark: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
+              recordPrefix: contentType?.includes("json-seq") ? RECORD_SEPARATOR : "",
             })
           : mergedBody({
               engine,
               onEnd,
-              past: [],
+              pastEvents: [],
               listen: () => () => undefined,
               includes: () => false,
-              mark: "",
+              recordPrefix: "",
             });
       // The cast excludes status codes without a body, which the engine never returns for this request.
       return c.body(body, engine.status as ContentfulStatusCode, headers);
@@ -175,18 +177,18 @@ export type MergeOptions = {
   engine: EngineStream;
   /** Called once when the stream ends for any reason. */
   onEnd(): void;
-  past: readonly ClusterEvent[];
+  pastEvents: readonly ClusterEvent[];
   listen(handler: (event: ClusterEvent) => void): () => void;
   includes(event: ClusterEvent): boolean;
   /** Prefix written before each cluster event. */
-  mark: string;
+  recordPrefix: string;
 };
 
 /** Returns the engine's event stream with cluster events inserted between its lines. */
 export function mergedBody(options: MergeOptions): ReadableStream<Uint8Array> {
-  const { engine, mark } = options;
+  const { engine, recordPrefix: mark } = options;
   /** Cluster events that are not yet written, oldest first. */
-  let queued: ClusterEvent[] = options.past.filter((event) => options.includes(event));
+  let queued: ClusterEvent[] = options.pastEvents.filter((event) => options.includes(event));
   /** True while the engine may still send past events that are older than the queued cluster events. */
   let isOrdering = queued.length > 0;
   /** The engine's incomplete last line. */

@@ -94,7 +94,7 @@ export const NODE_ROUTES = [
           refuseQuorumLoss(node, await deps.clusterStatus());
           isOwnDemotion = node.id === deps.localNode().nodeId;
         }
-        const ifVersion = deps.specVersions.seen(node, version);
+        const ifVersion = deps.specVersions.checkVersion(node, version);
         return { type: "update", table: "node", id: node.id, ifVersion, set: { spec } };
       });
       await proposed.catch((error: unknown) => {

@@ -7,7 +7,7 @@ import { isJob, modeOf, type Service } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isTaskDead, shownSlot, type Task } from "../../../core/objects/task.ts";
-import { diedByItself } from "../../../core/placement/may-restart.ts";
+import { exitedOnItsOwn } from "../../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
 import { compareTasks, shouldRun, slotKeyOf } from "../../../core/placement/slot.ts";
 import { localVolumesOf } from "../../specs/validate/host-privileges.ts";
@@ -78,7 +78,8 @@ export function buildOverview(view: CachedView): Overview {
     const tasks = view.tasksByService(service.id);
     const failures = tasks
       .filter(
-        (task) => diedByItself(task) && !(isJob(service.spec) && task.status.state === "complete"),
+        (task) =>
+          exitedOnItsOwn(task) && !(isJob(service.spec) && task.status.state === "complete"),
       )
       .toSorted((a, b) => b.status.atMs - a.status.atMs)
       .slice(0, FAILURES_MAX)
@@ -184,7 +185,7 @@ function batchesOf(newTasks: readonly Task[], nameOf: (task: Task) => string): O
 function batchTaskOf(slot: readonly Task[], nameOf: (task: Task) => string): OverviewBatchTask[] {
   const newest = slot.findLast(shouldRun) ?? slot.at(-1);
   if (!newest) return [];
-  const error = newest.status.err ?? slot.findLast(diedByItself)?.status.err;
+  const error = newest.status.err ?? slot.findLast(exitedOnItsOwn)?.status.err;
   return [
     {
       id: newest.id,

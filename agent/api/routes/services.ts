@@ -32,7 +32,7 @@ import {
   rejectImmutableChanges,
   sameAuth,
   sealedAuth,
-  seenVersion,
+  checkServiceVersion,
   updateAction,
   withAuth,
 } from "../../specs/validate/service-change.ts";
@@ -299,7 +299,7 @@ function rollbackAction(
     type: "update",
     table: "service",
     id: service.id,
-    ifVersion: seenVersion(service, version),
+    ifVersion: checkServiceVersion(service, version),
     set: {
       spec: service.previousSpec,
       previousSpec: service.spec,

@@ -12,7 +12,7 @@ import {
 } from "../../../core/objects/stateful.ts";
 import { taskName } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { waitOf } from "../../../core/placement/start-order.ts";
+import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../core/placement/stateful.ts";
 import { moveCommand } from "../../../core/scheduler/home.ts";
 import { moveVerdicts } from "../../../core/scheduler/why.ts";
@@ -180,7 +180,7 @@ function refuseUnschedulableMove(
   move: { service: Service; slot: number; node: NodeObject | undefined; nowMs: UnixMs },
 ): void {
   const { service, slot, node, nowMs } = move;
-  const dependencyWait = waitOf(view, service);
+  const dependencyWait = dependencyWaitOf(view, service);
   if (dependencyWait) {
     throw new ClusterError(
       "failed-precondition",

@@ -14,7 +14,7 @@ import {
 } from "../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import { planStack, type StackPlan, type StackWish } from "../../stacks/plan.ts";
+import { planStack, type StackPlan, type StackDeployment } from "../../stacks/plan.ts";
 import { type StackState, stackStatus } from "../../stacks/status.ts";
 import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
@@ -72,7 +72,7 @@ type StackRequest = z.output<typeof requestSchema>;
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 /** The request body of PUT /shoal/v1/stacks/{name}, and of the route that previews that deployment. */
 export type StackRequestBody = z.input<typeof requestSchema>;
-type DesiredStack = Pick<StackWish, "files" | "model" | "data" | "repeats"> & {
+type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
   /**
    * For a rollback, the image of each service in the revision being restored. If absent, images are resolved through
@@ -393,7 +393,7 @@ async function makePlan(
   const { deps } = context;
   const resolved = images ?? (await imagesOf(context, desired, options));
   const authOf = authsOf(options);
-  const deployment: StackWish = {
+  const deployment: StackDeployment = {
     ...desired,
     name,
     prune: options.Prune,

@@ -164,7 +164,7 @@ export const SWARM_ROUTES = [
           type: "update",
           table: "cluster",
           id: cluster.id,
-          ifVersion: deps.specVersions.seen(cluster, version),
+          ifVersion: deps.specVersions.checkVersion(cluster, version),
           set: {
             spec,
             ...(rotateWorker || rotateManager ? { joinTokens: joinTokens() } : {}),
@@ -224,7 +224,7 @@ function newUnlockKey(
   { vault, nowMs }: Pick<ApiDeps, "vault" | "nowMs">,
   { dataKeys }: Cluster,
 ): Pick<Cluster, "unlockKey" | "dataKeys"> {
-  const nextId = dataKeys?.nextId ?? vault.prepare(nowMs());
+  const nextId = dataKeys?.nextId ?? vault.createNextKey(nowMs());
   return {
     unlockKey: sealUnlockKey(vault, makeUnlockKey()),
     dataKeys: { ...dataKeys, nextId },

@@ -12,7 +12,7 @@ import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../../core
 import { isDisconnected } from "../../../core/placement/disconnected-tasks.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { waitOf } from "../../../core/placement/start-order.ts";
+import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { hypotheticalTask, type NodeVerdict, verdictsOn } from "../../../core/scheduler/why.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { ANY_PORT } from "../../reconciler/listening.ts";
@@ -165,7 +165,7 @@ function pendingGroups(view: ClusterView, activeTasks: readonly Task[], nowMs: U
     if (!first) return [];
     const isNew = first.status.state === "new";
     const service = view.service(first.serviceId);
-    const wait = service && waitOf(view, service);
+    const wait = service && dependencyWaitOf(view, service);
     return [
       {
         tasks: tasks.map(taskName),

@@ -1,5 +1,5 @@
 /** `shoal events`: prints the cluster's event log. */
-import { type Facts, type EventLogEntry, formatEntry } from "../../event-log/entry.ts";
+import { type Attributes, type EventLogEntry, formatEntry } from "../../event-log/entry.ts";
 import type { HistoricalCluster, HistoricalObject } from "../../event-log/history.ts";
 import { resolveTimeOfDay } from "../../specs/parse-time.ts";
 import type { ClusterApi } from "../api-client.ts";
@@ -69,7 +69,7 @@ export function renderHistory(
 }
 
 function factTexts({ was, is }: HistoricalObject): [string, string] {
-  const text = (facts: Facts, names: readonly string[]) =>
+  const text = (facts: Attributes, names: readonly string[]) =>
     names.map((fact) => `${fact} ${facts[fact]?.replace(/@sha256:[0-9a-f]+$/, "")}`).join(", ");
   const names = Object.keys(was);
   const changed = Object.keys(is ?? {}).filter((fact) => is?.[fact] !== was[fact]);

@@ -17,14 +17,14 @@ import type { UnixMs } from "../../../core/ids.ts";
 import {
   agreedAheadMs,
   CLOCK_TOLERANCE_MS,
-  describeAhead,
+  describeClockSkew,
 } from "../../../core/objects/node-clock.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { readText, writeAtomically } from "../../../net/pki/atomic-file.ts";
 import { type ClockError, type TlsIdentity, withClock } from "../../../net/pki/identity.ts";
 import { readCertificate } from "../../../net/pki/read.ts";
 import { pkiPaths } from "../../../net/pki/store.ts";
-import { askTime } from "../../../net/rpc/ask-time.ts";
+import { fetchTrustedTime } from "../../../net/rpc/ask-time.ts";
 import { type ConnectOptions, connectRpc, isExpired } from "../../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -292,7 +292,11 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
   const prove = async ({ addr, tls }: Pick<ConnectOptions, "addr" | "tls">): Promise<boolean> => {
     if (!tls || performance.now() < proofAtMs) return false;
     try {
-      const { fromMs, untilMs } = await askTime({ addr, tls, timeoutMs: PROOF_TIMEOUT_MS });
+      const { fromMs, untilMs } = await fetchTrustedTime({
+        addr,
+        tls,
+        timeoutMs: PROOF_TIMEOUT_MS,
+      });
       const isEarly = time.nowMs() < fromMs - CLOCK_TOLERANCE_MS;
       if (isEarly || time.nowMs() > untilMs + CLOCK_TOLERANCE_MS) {
         unprovenCount = 0;
@@ -321,5 +325,5 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
 /** Returns a message for logs and `docker info` that says how far off the host's clock is. */
 export function describeClock({ aheadMs, isGuess }: ClockError): string {
   const reference = isGuess ? "the last time recorded on it" : "the cluster's time";
-  return `This host's clock is ${describeAhead(aheadMs) ?? "a little off"}, compared with ${reference}: set it, and persist it synchronized (NTP)`;
+  return `This host's clock is ${describeClockSkew(aheadMs) ?? "a little off"}, compared with ${reference}: set it, and persist it synchronized (NTP)`;
 }

@@ -13,7 +13,7 @@ import type { UnixMs } from "../../../core/ids.ts";
 import type { NodeDescription, NodeRole } from "../../../core/objects/node.ts";
 import type { Random } from "../../../core/random.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
-import type { NamedManagers } from "../../../core/threads/protocol.ts";
+import type { ManagerList } from "../../../core/threads/protocol.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -37,7 +37,7 @@ export type LifecycleState = {
   /** True once the process is shutting down. No new lifecycle step starts after that. */
   isStopping: boolean;
   /** A user-facing reason why the node cannot work: the managers reject it, or its startup is blocked. */
-  trouble: string | undefined;
+  blockingError: string | undefined;
   /**
    * The `performance.now()` time at which this manager was last rebuilt because its state had diverged from the other
    * managers.
@@ -150,7 +150,7 @@ export function createLifecycleCore({
     state: { type: "out" },
     isEntering: false,
     isStopping: false,
-    trouble: undefined,
+    blockingError: undefined,
     stateRebuiltAtMs: Number.NEGATIVE_INFINITY,
   };
   let last: Promise<unknown> = Promise.resolve();
@@ -219,8 +219,8 @@ export function storeManagers(
 }
 
 /** Saves the leader's latest list of Raft members (`named`) in node.json. */
-export function storeRaftMembers(lifecycle: Lifecycle, member: Member, named: NamedManagers): void {
+export function storeRaftMembers(lifecycle: Lifecycle, member: Member, named: ManagerList): void {
   if (isDeepStrictEqual(member.identity.named, named)) return;
   updateIdentityBestEffort(lifecycle, member, { ...member.identity, named });
-  if (member.duty.type === "manager") member.duty.parts.manager.managersNamed();
+  if (member.duty.type === "manager") member.duty.parts.manager.onManagerListChanged();
 }

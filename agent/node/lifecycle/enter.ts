@@ -19,7 +19,7 @@ import { becomeMember, endMembership } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { Identity, Member } from "./state.ts";
 
-export type Recipe = {
+export type EntryPlan = {
   addresses: NodeAddresses;
   /**
    * Obtains the node's certificate. The reconciler, mesh and DNS threads start before this call, so that the node is
@@ -47,7 +47,7 @@ export type Certified = Pick<Identity, "nodeId" | "clusterId"> & {
 export async function enterCluster(
   lifecycle: Lifecycle,
   host: NodeHost,
-  recipe: Recipe,
+  recipe: EntryPlan,
 ): Promise<Member> {
   lifecycle.now.isEntering = true;
   try {
@@ -101,7 +101,7 @@ export async function wipe({ log }: Lifecycle, local: LocalComponents): Promise<
 /** Resets the node to "not in a cluster" and deletes its identity and keys. */
 export function forgetCluster({ now }: Lifecycle, { dataDir, vault, lock }: NodeHost): void {
   now.state = { type: "out" };
-  now.trouble = undefined;
+  now.blockingError = undefined;
   removePki(dataDir);
   removeIdentity(dataDir);
   vault.forget();

@@ -45,7 +45,7 @@ export async function initCluster(
     addresses,
     certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
     prepare: () => {
-      host.vault.make(Date.now());
+      host.vault.createKey(Date.now());
       return { pendingInit: sealInitialProposal(host.vault, initial.proposal) };
     },
     start: { bootstrap: { addr } },
@@ -86,8 +86,8 @@ export async function restoreFromBackup(
     addresses,
     certify: () => ({ nodeId, clusterId, role: "manager", tls, managers: [{ nodeId, addr }] }),
     prepare: () => {
-      vault.learn(backup.dataKeys);
-      if (vault.keys().length === 0) vault.make(Date.now());
+      vault.addKeys(backup.dataKeys);
+      if (vault.keys().length === 0) vault.createKey(Date.now());
       lifecycle.deps.files.removeManagerState();
       writeRestoredLog(join(dataDir, "raft"), addr, restored, loadStorageKey(dataDir, lock.files));
       return {};
@@ -115,5 +115,5 @@ export async function restoreFromBackup(
 /** Applies the cluster's autolock setting now, so that it is in effect when init or restore returns. */
 function applyAutolock({ lock, vault, reseal }: NodeHost, member: Member, manager: Manager): void {
   const cluster = manager.readLocal((view) => view.cluster());
-  if (cluster) lock.follow(unlockKeyOf(vault, cluster), () => reseal(member.tls));
+  if (cluster) lock.setUnlockKey(unlockKeyOf(vault, cluster), () => reseal(member.tls));
 }

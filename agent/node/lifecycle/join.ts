@@ -79,7 +79,7 @@ export async function joinCluster(
       { err: String(error) },
       "Joining the cluster timed out; the attempt continues in the background",
     );
-    const { trouble } = lifecycle.now;
+    const { blockingError: trouble } = lifecycle.now;
     throw new ClusterError(
       "unavailable",
       `Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the "docker info" command to see the current swarm status of your node.${trouble === undefined ? "" : ` ${trouble}`}`,

@@ -22,7 +22,7 @@ export function statusOf({ now }: Lifecycle, { options, lock, clock }: NodeHost)
   return localNode({
     now,
     isLocked: lock.isLocked(),
-    waitsFor: options.bootstrap?.waitReason(),
+    bootstrapWaitReason: options.bootstrap?.waitReason(),
     apiCertificate: options.apiCertificate?.(),
     clock: clock.error(),
     nowMs: clock.nowMs(),

@@ -8,7 +8,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
-import type { NamedManagers, RaftStatus, StateOutput } from "../../../core/threads/protocol.ts";
+import type { ManagerList, RaftStatus, StateOutput } from "../../../core/threads/protocol.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { watchDepartures } from "../../manager/departures.ts";
 import { admit } from "../../manager/peer-admission.ts";
@@ -192,7 +192,7 @@ function threadOptions(lifecycle: Lifecycle, member: Member): ThreadsOptions {
  * Returns the list of managers that a leader last sent to this node, or else the list received when joining. Raft uses
  * the list from the join only until its log contains the entry that adds this node.
  */
-function namedManagers({ identity }: Member): NamedManagers {
+function namedManagers({ identity }: Member): ManagerList {
   const nodeIds = (): NodeId[] => otherManagers(identity).map(({ nodeId }) => nodeId);
   return identity.named ?? { nodeIds: nodeIds(), asOf: 0 };
 }

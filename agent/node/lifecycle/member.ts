@@ -3,7 +3,7 @@
  */
 import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import type { NodeRole } from "../../../core/objects/node.ts";
-import { FIRST_LEVEL, outdated } from "../../../core/store/levels.ts";
+import { FIRST_LEVEL, outdatedBinaryError } from "../../../core/store/levels.ts";
 import { type ClockError, type TlsIdentity, withClock } from "../../../net/pki/identity.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import { createRaftMember } from "../../manager/raft-member.ts";
@@ -102,7 +102,7 @@ export function startMemberSession(lifecycle: Lifecycle, member: Member): Sessio
       return !managerOf(member);
     },
     onLevel: (level) => {
-      if (level > deps.levels.max) managerOf(member)?.manager.withdraw(outdated(level));
+      if (level > deps.levels.max) managerOf(member)?.manager.withdraw(outdatedBinaryError(level));
     },
     onState: (state, reason, isRejected) =>
       sessionChanged(lifecycle, member, { state, reason, isRejected }),
@@ -179,12 +179,12 @@ function sessionChanged(
   log.info({ state, reason }, "Session");
   if (now.state !== member) return;
   if (state === "connected") {
-    now.trouble = undefined;
+    now.blockingError = undefined;
     markAddressReported(lifecycle, member);
     member.local.reportAll();
   } else if (isRejected) {
     // The managers are reachable but reject this node. Report the reason and keep the containers running, but do not
     // switch to the offline mode that is used when no manager is reachable.
-    now.trouble = reason;
+    now.blockingError = reason;
   } else member.local.managersLost();
 }

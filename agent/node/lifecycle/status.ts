@@ -13,7 +13,7 @@ export type StatusFacts = {
   /** True while the manager is waiting for the unlock key. */
   isLocked: boolean;
   /** Why automatic bootstrap is waiting. */
-  waitsFor: string | undefined;
+  bootstrapWaitReason: string | undefined;
   /** The expiry of the API's TLS certificate. Set only while the API is served over TLS. */
   apiCertificate: ApiCertificateExpiry | undefined;
   /** The offset of the host's clock, if it is wrong. */
@@ -26,7 +26,7 @@ export function localNode(facts: StatusFacts): LocalNode {
   const identity = identityOf(now.state);
   const parts = managerOf(now.state);
   const certificate = now.state.type === "member" ? now.state.certificates.status() : undefined;
-  const error = now.trouble ?? nonFatalProblem(facts, parts, certificate);
+  const error = now.blockingError ?? nonFatalProblem(facts, parts, certificate);
   const lost = parts?.manager.leaderLost();
   const space = parts?.disk.space();
   return {
@@ -50,7 +50,7 @@ export function localNode(facts: StatusFacts): LocalNode {
 }
 
 function stateOf({ now, isLocked }: StatusFacts): LocalNode["state"] {
-  if (now.trouble) return "error";
+  if (now.blockingError) return "error";
   if (now.isEntering) return "pending";
   if (now.state.type === "out") return "inactive";
   return isLocked ? "locked" : "active";
@@ -58,7 +58,7 @@ function stateOf({ now, isLocked }: StatusFacts): LocalNode["state"] {
 
 /** Returns the most important problem that does not put the node into the `error` state. */
 function nonFatalProblem(
-  { now, isLocked, waitsFor, clock, nowMs }: StatusFacts,
+  { now, isLocked, bootstrapWaitReason: waitsFor, clock, nowMs }: StatusFacts,
   parts: ManagerComponents | undefined,
   certificate: CertificateStatus | undefined,
 ): string | undefined {

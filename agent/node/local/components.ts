@@ -20,7 +20,7 @@ import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/prot
 import type { ClockError } from "../../../net/pki/identity.ts";
 import type { LocalUsage } from "../../../net/rpc/methods.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
-import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
+import type { StandaloneContainer } from "../../../net/dns/plain-containers.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import { type ContainerDns, startContainerDns } from "./container-dns.ts";
 import { meshDir, takeDnsThread } from "./dns-thread.ts";
@@ -147,7 +147,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     fatal: options.fatal,
   });
   let containerDns: ContainerDns | undefined;
-  const publishContainers = async (containers: PlainContainer[]) => {
+  const publishContainers = async (containers: StandaloneContainer[]) => {
     const { engineSocket } = options;
     const config = { engineSocket, engineServers: readEngineDns(engineSocket).servers, containers };
     const response = await dns.client.request({ type: "containers", config });

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseIpv4 } from "../../../core/ipv4.ts";
-import type { PlainContainer } from "../../../net/dns/plain-containers.ts";
+import type { StandaloneContainer } from "../../../net/dns/plain-containers.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import { DNS_GATEWAY_LABEL, LOCAL_CONFIG_LABEL, TASK_ID_LABEL } from "../../host/engine-labels.ts";
@@ -75,12 +75,12 @@ export type ContainerDns = {
 export function startContainerDns(options: {
   engine: Engine;
   /** Sends the container list to the DNS thread. Resolves with a description of each problem that the thread found. */
-  publish(containers: PlainContainer[]): Promise<string[]>;
+  publish(containers: StandaloneContainer[]): Promise<string[]>;
   log: Logger;
 }): ContainerDns {
   const { log } = options;
   const find = createFinder(options.engine);
-  let lastPublished: PlainContainer[] | undefined;
+  let lastPublished: StandaloneContainer[] | undefined;
   let reported = new Set<string>();
   let isStopped = false;
   let mustList = true;
@@ -134,7 +134,7 @@ export function startContainerDns(options: {
   };
 }
 
-function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
+function createFinder(engine: Engine): () => Promise<StandaloneContainer[]> {
   /** Cached inspect results, which stay valid while a container keeps its name and networks. */
   let inspected = new Map<string, Details>();
 
@@ -171,7 +171,7 @@ function createFinder(engine: Engine): () => Promise<PlainContainer[]> {
       networks.flatMap(({ Name, Internal }) => (Internal || gateways.has(Name) ? [] : [Name])),
     );
     let rootDir: string | undefined;
-    const result: PlainContainer[] = [];
+    const result: StandaloneContainer[] = [];
     for (const container of all.filter(({ Labels }) => Labels?.[TASK_ID_LABEL] === undefined)) {
       const overlays = networksOf(container).filter((name) => gateways.has(name));
       const details = overlays.length === 0 ? undefined : await inspect(container);

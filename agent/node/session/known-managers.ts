@@ -2,7 +2,7 @@
  * Tracks the managers that a node can connect to. The managers that the last leader listed come first, followed by
  * those stored in node.json.
  */
-import type { NamedManagers } from "../../../core/threads/protocol.ts";
+import type { ManagerList } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress, RpcMethods } from "../../../net/rpc/methods.ts";
 
 const MANAGERS_MAX = 64;
@@ -22,7 +22,7 @@ export function createKnownManagers(deps: {
   /** Returns the managers stored in node.json. */
   managers(): ManagerAddress[];
   onManagers(managers: ManagerAddress[]): void;
-  onNamed?(managers: NamedManagers): void;
+  onNamed?(managers: ManagerList): void;
 }): KnownManagers {
   let learned: ManagerAddress[] = [];
   /**

@@ -17,7 +17,7 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { Random } from "../../../core/random.ts";
 import { crash } from "../../../core/threads/crash.ts";
-import type { NamedManagers } from "../../../core/threads/protocol.ts";
+import type { ManagerList } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { createAssignmentCache } from "./assignment-cache.ts";
@@ -56,7 +56,7 @@ export type SessionDeps = {
   /** Called when the leader's list of managers changes. */
   onManagers(managers: ManagerAddress[]): void;
   /** Called with the list of Raft members whenever a response from the leader includes that list. */
-  onNamed?(managers: NamedManagers): void;
+  onNamed?(managers: ManagerList): void;
   /**
    * True if this node may connect to the leader through another manager, which acts as a relay. False on managers,
    * which always connect directly.

@@ -59,7 +59,7 @@ export type ContainerOption<T = unknown> = {
    */
   at?: string;
   /** True if shoal implements the option itself, instead of copying it into the container create request. */
-  isPlanned?: boolean;
+  isAppliedByShoal?: boolean;
   /** An example label value, used in the manual and in the integration test. */
   example: string;
   doc: string;
@@ -405,7 +405,7 @@ export const CONTAINER_OPTIONS: {
     label: "ip",
     kind: addresses,
     at: "NetworkSettings.Networks",
-    isPlanned: true,
+    isAppliedByShoal: true,
     example: "10.66.0.99",
     doc: "Sets a static overlay address, or `network=address`; requires a single replica",
   },
@@ -594,7 +594,7 @@ export function applyContainerOptions(
 ): void {
   for (const [name, row] of ROWS) {
     const value = options?.[name];
-    if (value === undefined || row.at === undefined || row.isPlanned) continue;
+    if (value === undefined || row.at === undefined || row.isAppliedByShoal) continue;
     requireEngine(`option ${name} (${OPTION_LABEL_PREFIX}${row.label})`, row, engineVersion);
     const path = row.at.split(".");
     // The create request consists of plain objects, so it can be walked by key.

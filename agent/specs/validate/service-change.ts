@@ -58,7 +58,7 @@ export function updateAction(
     type: "update",
     table: "service",
     id: service.id,
-    ifVersion: seenVersion(service, version),
+    ifVersion: checkServiceVersion(service, version),
     set: {
       spec,
       previousSpec: service.spec,
@@ -74,7 +74,7 @@ export function updateAction(
  * is accepted if the service's spec has not changed since that version.
  * @throws {ClusterError} with code `version-conflict` if the version is not accepted.
  */
-export function seenVersion(service: Service, version: number): number {
+export function checkServiceVersion(service: Service, version: number): number {
   if (version >= service.specVersion && version <= service.version) return service.version;
   throw new ClusterError("version-conflict", `service ${service.id} has changed`);
 }

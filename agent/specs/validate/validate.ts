@@ -14,7 +14,7 @@ import {
   type Service,
   type ServiceSpec,
   type UpdateConfig,
-  TASKS_OF_SERVICE_MAX,
+  TASKS_PER_SERVICE_MAX,
 } from "../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 import { drainProblem } from "../../../core/dispatcher/withdrawal.ts";
@@ -430,8 +430,8 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
 function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void {
   const counts = [Replicated?.Replicas, ReplicatedJob?.TotalCompletions];
   const count = Math.max(...counts.map((value) => value ?? 0));
-  if (count <= TASKS_OF_SERVICE_MAX) return;
-  refuse(`too many tasks: ${count} exceeds the limit of ${TASKS_OF_SERVICE_MAX} per service`);
+  if (count <= TASKS_PER_SERVICE_MAX) return;
+  refuse(`too many tasks: ${count} exceeds the limit of ${TASKS_PER_SERVICE_MAX} per service`);
 }
 
 function validateUpdateConfig(config: UpdateConfig | undefined): void {

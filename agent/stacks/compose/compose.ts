@@ -130,7 +130,7 @@ function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeR
   const externals = { secrets: new Set<string>(), configs: new Set<string>() };
   const context: Context = {
     ...inputs,
-    namedFiles: { bytes: 0 },
+    referencedFiles: { bytes: 0 },
     declared: (section, key) => declared[section].get(key),
     dataName: (section, key) => {
       const resource = data[section].names.get(key);

@@ -15,7 +15,7 @@ export type Declared = {
 export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
   report: Report;
   /** The total size of the env_file and label_file contents read so far. */
-  namedFiles: { bytes: number };
+  referencedFiles: { bytes: number };
   declared(section: "networks" | "volumes", key: string): Declared | undefined;
   /**
    * Returns the cluster-wide name of the secret or config with this key. If it is external, also records that it must

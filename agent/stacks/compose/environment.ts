@@ -13,7 +13,7 @@ type Variables = Map<string, string | null>;
  * The total size limit for env_file and label_file contents. A file used by several services counts once for each,
  * because each service spec stores a copy.
  */
-export const NAMED_FILES_BYTES_MAX = 2 * 1024 * 1024;
+export const REFERENCED_FILES_BYTES_MAX = 2 * 1024 * 1024;
 
 /**
  * Returns sorted `NAME=value` entries, or just `NAME` for a variable without a value. As in the Docker CLI, a missing
@@ -55,7 +55,7 @@ export function readLabelFiles(context: Context, node: Node | undefined): Record
 }
 
 function contentsOf(context: Context, node: Node, isRequired: boolean): string | undefined {
-  const { report, contents, namedFiles } = context;
+  const { report, contents, referencedFiles: namedFiles } = context;
   const path = readText(report, node);
   if (path === undefined || !Object.hasOwn(contents, path)) {
     if (isRequired)
@@ -64,8 +64,8 @@ function contentsOf(context: Context, node: Node, isRequired: boolean): string |
   }
   const base64 = contents[path] ?? "";
   namedFiles.bytes += Buffer.byteLength(base64, "base64");
-  if (namedFiles.bytes > NAMED_FILES_BYTES_MAX) {
-    const problem = `env_file and label_file contents exceed ${NAMED_FILES_BYTES_MAX} bytes across all services`;
+  if (namedFiles.bytes > REFERENCED_FILES_BYTES_MAX) {
+    const problem = `env_file and label_file contents exceed ${REFERENCED_FILES_BYTES_MAX} bytes across all services`;
     reportInvalidValue(report, node, `${problem}: shrink the files or split the stack`);
     return undefined;
   }

@@ -29,7 +29,7 @@ const MERGE_KEY = "<<";
 type Parsing = {
   report: Report;
   targets: ReadonlyMap<Alias, unknown>;
-  placeOf(offset: number | undefined): SourcePosition;
+  positionOf(offset: number | undefined): SourcePosition;
   nodeCount: number;
   textLength: number;
   /** True once a size limit has been exceeded, so that the error is reported only once and parsing stops. */
@@ -61,7 +61,7 @@ export function parseFile(report: Report, { name: file, text }: ComposeFile): Ma
   const parsing: Parsing = {
     report,
     targets: aliasTargets(document),
-    placeOf,
+    positionOf: placeOf,
     nodeCount: 0,
     textLength: 0,
     isTooLarge: false,
@@ -152,7 +152,7 @@ function toNode(
   path: string,
   depth: number,
 ): Node | undefined {
-  const position = parsing.placeOf(rangeOf(yamlNode));
+  const position = parsing.positionOf(rangeOf(yamlNode));
   if (depth > DEPTH_MAX || ++parsing.nodeCount > NODES_MAX) {
     if (!parsing.isTooLarge) {
       const problem =
@@ -184,7 +184,7 @@ function toNode(
     const inherited = new Map<string, Node>();
     const lines = new Map<string, number>();
     for (const pair of yamlNode.items) {
-      const keyAt = parsing.placeOf(rangeOf(pair.key));
+      const keyAt = parsing.positionOf(rangeOf(pair.key));
       const key = keyText(parsing, pair.key);
       if (key === undefined) {
         reportProblem(

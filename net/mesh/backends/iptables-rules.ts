@@ -46,7 +46,7 @@ import {
 import { type Family, type FilterPlan, markedMacs } from "../plan/plan.ts";
 import { BRIDGE_PATTERN } from "../kernel/render.ts";
 import { dnatRules } from "./iptables-spread.ts";
-import { addressName, growAddressTree, growPortTree } from "./iptables-tree.ts";
+import { addressName, buildAddressTree, buildPortTree } from "./iptables-tree.ts";
 
 export const IPTABLES_TABLES = ["raw", "mangle", "nat", "filter"] as const;
 export type IptablesTable = (typeof IPTABLES_TABLES)[number];
@@ -209,7 +209,7 @@ function addTunnel({ plan, features, chains: { raw }, ownPrefix }: RuleContext):
     ...(plan.peers.some(({ address }) => isNatTunnelAddress(address))
       ? NAT_TUNNEL_SUBNETS.map((subnet) => `-s ${subnet} ! -i ${NAT_TUNNEL_DEVICE} -j DROP`)
       : []),
-    ...growAddressTree(
+    ...buildAddressTree(
       raw,
       `${ownPrefix}VX`,
       plan.family,
@@ -355,7 +355,7 @@ function addIsolation({ plan, chains: { mangle }, ownPrefix, pools, mesh }: Rule
   const host = `/${syntaxOf(family).bits}`;
   const permit = `${ownPrefix}PERMIT`;
   mangle.set(permit, [`-j MARK --set-xmark ${masked(MARK_PERMIT)}`, "-j ACCEPT"]);
-  const inbound = growAddressTree(
+  const inbound = buildAddressTree(
     mangle,
     `${ownPrefix}IN`,
     family,
@@ -457,7 +457,7 @@ function addressTree(
     address: virtualIp.address,
     rules: rulesOf(virtualIp),
   }));
-  return growAddressTree(chains, `${ownPrefix}VIP`, plan.family, entries);
+  return buildAddressTree(chains, `${ownPrefix}VIP`, plan.family, entries);
 }
 
 /** Builds the tree of chains that dispatches to each published port with ready tasks. */
@@ -473,7 +473,7 @@ function portTree(
     if (withTargets.length === 0) return [];
     const chain = `${ownPrefix}PORT-${protocol}`;
     const entries = withTargets.map((port) => ({ port: port.publishedPort, rules: rulesOf(port) }));
-    chains.set(chain, growPortTree(chains, chain, protocol, entries));
+    chains.set(chain, buildPortTree(chains, chain, protocol, entries));
     return [`-p ${protocol} -j ${chain}`];
   });
 }
@@ -603,7 +603,7 @@ function addDnsRedirect({ plan, chains: { nat }, ownPrefix, mesh }: RuleContext)
     address,
     rules: [`-d ${address}/32 -g ${ownPrefix}DNS-TO`],
   }));
-  nat.set(`${ownPrefix}DNS`, growAddressTree(nat, `${ownPrefix}GW`, plan.family, gateways));
+  nat.set(`${ownPrefix}DNS`, buildAddressTree(nat, `${ownPrefix}GW`, plan.family, gateways));
   const queries = (match: string) =>
     protocols.map(
       (protocol) => `${match}-p ${protocol} -m ${protocol} --dport 53 -j ${ownPrefix}DNS`,
@@ -629,7 +629,7 @@ function addMasquerading({
     `-m connmark --mark ${masked(MARK_SNAT)} -j MASQUERADE`,
     ...pools.map((block) => `-s ${block} -j MASQUERADE`),
     `-s ${syntax.loopback} -j MASQUERADE`,
-    ...growAddressTree(
+    ...buildAddressTree(
       nat,
       `${ownPrefix}LOOP`,
       family,
@@ -641,7 +641,7 @@ function addMasquerading({
   ]);
   nat.set(
     `${ownPrefix}HAIRPIN`,
-    growAddressTree(
+    buildAddressTree(
       nat,
       `${ownPrefix}HP`,
       family,
@@ -675,7 +675,7 @@ function addRejectRules({ plan, chains: { filter }, ownPrefix }: RuleContext): v
   const withoutTargets = plan.virtualIps.filter(({ targets }) => targets.length === 0);
   filter.set(
     `${ownPrefix}REFUSE`,
-    growAddressTree(
+    buildAddressTree(
       filter,
       `${ownPrefix}DEAD`,
       plan.family,
@@ -739,7 +739,7 @@ export function leafChains(rules: IptablesRules, ownPrefix: string): IptablesRul
  * Describes where the connection counters are in the nat table. `roots` are the top chains for virtual IPs and
  * published ports. `isLeaf` reports whether a chain is the load-balancing chain of a single service.
  */
-export function countingTrees(ownPrefix: string): {
+export function counterChains(ownPrefix: string): {
   roots: string[];
   isLeaf(chain: string): boolean;
 } {
@@ -784,15 +784,15 @@ export function countsByFrontend(
  * The names of shoal's chains that already exist in the kernel, by table. Used when the rules in those chains are
  * unknown.
  */
-export type IptablesLeftovers = Record<IptablesTable, ReadonlySet<string>>;
+export type ExistingChains = Record<IptablesTable, ReadonlySet<string>>;
 
 /**
  * Returns the `iptables-restore --noflush` input that turns `before` into `after`, or "" if they are equal. Each table
- * is one transaction, and only changed chains are written. If `before` holds only chain names (`IptablesLeftovers`),
+ * is one transaction, and only changed chains are written. If `before` holds only chain names (`ExistingChains`),
  * every chain is rewritten and chains that are no longer needed are deleted.
  */
 export function iptablesChangeText(
-  before: IptablesRules | IptablesLeftovers,
+  before: IptablesRules | ExistingChains,
   after: IptablesRules,
 ): string {
   const lines: string[] = [];
@@ -834,7 +834,7 @@ export function ownIptablesLines(output: string, prefix: string): string[] {
 }
 
 /** Extracts the names of shoal's chains from `iptables-save` output. */
-export function parseLeftovers(output: string, prefix: string): IptablesLeftovers {
+export function parseExistingChains(output: string, prefix: string): ExistingChains {
   const found = {
     raw: new Set<string>(),
     mangle: new Set<string>(),

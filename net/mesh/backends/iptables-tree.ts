@@ -110,7 +110,7 @@ function addressEntries(
  * Builds a tree of iptables chains that selects rules by address. Returns the rules of the chain `root`, and adds the
  * child chains to `chains`.
  */
-export function growAddressTree(
+export function buildAddressTree(
   chains: Map<string, string[]>,
   root: string,
   family: Family,
@@ -124,7 +124,7 @@ export function growAddressTree(
  * Builds a tree of iptables chains that selects rules by port, for one protocol. Returns the rules of the chain `root`,
  * and adds the child chains to `chains`.
  */
-export function growPortTree(
+export function buildPortTree(
   chains: Map<string, string[]>,
   root: string,
   protocol: string,

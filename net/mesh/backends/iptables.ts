@@ -28,7 +28,7 @@ import {
   chainPrefix,
   connectionCounts,
   countHooks,
-  countingTrees,
+  counterChains,
   countsByFrontend,
   hookChangeText,
   hookRemovalText,
@@ -38,7 +38,7 @@ import {
   iptablesHooks,
   leafChains,
   ownIptablesLines,
-  parseLeftovers,
+  parseExistingChains,
   renderIptables,
 } from "./iptables-rules.ts";
 import { readChainCounts } from "../kernel/iptables-netlink.ts";
@@ -124,7 +124,7 @@ export function iptablesFilter(
     digest = undefined;
     const output = await save();
     const hookText = hookChangeText(rules.hooks, output);
-    await restore(iptablesChangeText(parseLeftovers(output, prefix), rules) + hookText);
+    await restore(iptablesChangeText(parseExistingChains(output, prefix), rules) + hookText);
     applied = next;
     return countHooks(hookText);
   };
@@ -190,7 +190,7 @@ export function iptablesFilter(
       const nothing = { chains: emptyChains(), hooks: [] };
       const text =
         hookRemovalText(output, prefix) +
-        iptablesChangeText(parseLeftovers(output, prefix), nothing);
+        iptablesChangeText(parseExistingChains(output, prefix), nothing);
       if (text !== "") await restore(text);
       applied = undefined;
       digest = undefined;
@@ -224,7 +224,7 @@ export async function probeIptables(
   const restore = (text: string) => run(["iptables-restore", "-w", LOCK_WAIT_S, "--noflush"], text);
   const tryRules = async (candidate: KernelFeatures) => {
     const rules = renderIptables(sample, { balancer, ...candidate });
-    const text = iptablesChangeText(parseLeftovers("", prefix), rules);
+    const text = iptablesChangeText(parseExistingChains("", prefix), rules);
     const outcome = await restore(text.replaceAll(prefix, PROBE_PREFIX));
     const lines: string[] = [];
     for (const [table, chains] of Object.entries(rules.chains)) {
@@ -292,7 +292,7 @@ export function iptablesBackend(run: RunCommand, namespacePath?: string): MeshBa
   let socket: NetlinkSocket | undefined;
   const readCounts = async (filter: IptablesFilter, family: Family) => {
     socket ??= openNetlink(NETLINK_NETFILTER, namespacePath);
-    const { roots, isLeaf } = countingTrees(chainPrefix("nat"));
+    const { roots, isLeaf } = counterChains(chainPrefix("nat"));
     return (await readChainCounts(socket, family, roots, isLeaf)) ?? filter.readCounts();
   };
   let kernel = ALL_FEATURES;

@@ -59,7 +59,7 @@ export async function probeHost(run: RunCommand): Promise<HostFeatures> {
 const AUTO: readonly BackendName[] = ["nftables", "iptables"];
 
 /** Creates a backend without probing it. Tests set `namespacePath` to run several hosts in one process. */
-export function makeBackend(
+export function createBackend(
   name: BackendName,
   run: RunCommand,
   namespacePath?: string,

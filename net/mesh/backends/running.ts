@@ -3,7 +3,7 @@
  * kernel.
  */
 import { BACKEND_NAMES, type BackendName, type MeshBackend, type RunCommand } from "./backend.ts";
-import { chooseBackend, type HostFeatures, makeBackend } from "./probe.ts";
+import { chooseBackend, type HostFeatures, createBackend } from "./probe.ts";
 
 export type RunningBackend = {
   current(): MeshBackend;
@@ -31,7 +31,7 @@ export async function startBackend(
 ): Promise<RunningBackend> {
   const backends = new Map<BackendName, MeshBackend>();
   const getBackend = (name: BackendName) => {
-    const backend = backends.get(name) ?? makeBackend(name, run, namespacePath);
+    const backend = backends.get(name) ?? createBackend(name, run, namespacePath);
     backends.set(name, backend);
     return backend;
   };

@@ -96,7 +96,7 @@ export type Encryption = {
   /** Returns the encryption state to report to the managers. */
   reportedState(): NodeEncryption;
   /** Returns how soon reconciliation must run again to finish delayed IPsec work, or undefined if none is pending. */
-  nextRoundInMs(): number | undefined;
+  nextReconcileInMs(): number | undefined;
   wipe(): Promise<void>;
 };
 
@@ -116,7 +116,7 @@ export async function startEncryption(
   const support = await probeSupport(run, backendName);
   let failure: unknown;
   let nextRoundInMs: number | undefined;
-  let sender: SenderState = { made: new Set() };
+  let sender: SenderState = { created: new Set() };
   let generatedAtMs = Number.NEGATIVE_INFINITY;
   /**
    * The number of times that new keys were generated since all outbound IPsec SAs were last in place. It sets the
@@ -142,15 +142,15 @@ export async function startEncryption(
    * this node's generations that the managers already have.
    */
   const pickGeneration = (published: readonly string[]) => {
-    const before = sender.drawn === undefined ? published : [...published, sender.drawn];
+    const before = sender.generation === undefined ? published : [...published, sender.generation];
     const drawn = withFreeEpoch(randomBytes(GENERATION_BYTES).toString("hex"), before);
-    sender = { drawn, made: new Set() };
+    sender = { generation: drawn, created: new Set() };
     generatedAtMs = performance.now();
     generationCount += 1;
     isConfirmed = false;
   };
   const announce = (plan: EncryptionPlan) => {
-    const { drawn } = sender;
+    const { generation: drawn } = sender;
     const { generations } = plan;
     const isNew = drawn !== undefined && !generations.includes(drawn);
     announced = {
@@ -171,16 +171,20 @@ export async function startEncryption(
     actual: EncryptionState,
   ) => {
     const nowMs = performance.now();
-    if (sender.drawn !== undefined && !isConfirmed && generations.includes(sender.drawn)) {
+    if (
+      sender.generation !== undefined &&
+      !isConfirmed &&
+      generations.includes(sender.generation)
+    ) {
       isConfirmed = true;
       heldUntilMs = nowMs + holdMs;
     }
     const choice = chooseOutbound(keyed, actual.associations, sender, nowMs < heldUntilMs);
-    for (const { name } of choice.add) sender.made.add(name);
+    for (const { name } of choice.add) sender.created.add(name);
     await batch("ip", outboundLines(choice));
-    let nextRoundInMs = choice.isHeld ? heldUntilMs - nowMs : undefined;
+    let nextRoundInMs = choice.isPostponed ? heldUntilMs - nowMs : undefined;
     let lostCount = 0;
-    if (choice.isGenerationWanted) {
+    if (choice.needsNewGeneration) {
       const periodMs = backOffMs(generationCount, drawPeriodMs, GENERATION_PERIOD_MS_MAX);
       const waitMs = generatedAtMs + periodMs - nowMs;
       if (waitMs > 0) nextRoundInMs = Math.min(nextRoundInMs ?? waitMs, waitMs);
@@ -188,7 +192,7 @@ export async function startEncryption(
         pickGeneration(generations);
         ({ lostCount } = choice);
       }
-    } else if (choice.add.length === 0 && !choice.isHeld) generationCount = 0;
+    } else if (choice.add.length === 0 && !choice.isPostponed) generationCount = 0;
     return { nextRoundInMs, lostCount };
   };
 
@@ -199,7 +203,7 @@ export async function startEncryption(
 
   const forget = () => {
     applied = undefined;
-    sender = { made: new Set() };
+    sender = { created: new Set() };
     announced = { generations: [], keyIds: [] };
   };
   const applyPlan = async (plan: EncryptionPlan, interfaces: readonly Interface[]) => {
@@ -256,7 +260,7 @@ export async function startEncryption(
       const lack = support.lack();
       return { ...announced, ...(lack === undefined ? {} : { lack }) };
     },
-    nextRoundInMs: () => nextRoundInMs,
+    nextReconcileInMs: () => nextRoundInMs,
     wipe: async () => {
       forget();
       await clean();

@@ -130,12 +130,12 @@ export type SenderState = {
    * The newest key generation (a random input to key derivation) that this process picked. New outbound SAs must use
    * this generation.
    */
-  drawn?: string;
+  generation?: string;
   /**
    * The outbound security associations that were already created with the newest key generation. Each is identified by
    * peer ID and key ID.
    */
-  made: Set<string>;
+  created: Set<string>;
 };
 
 export type OutboundChoice = {
@@ -148,14 +148,14 @@ export type OutboundChoice = {
    * True if the node must pick a new key generation (a random input to its keys). This happens when a missing security
    * association may have existed before, because recreating it with the same key would reuse nonces.
    */
-  isGenerationWanted: boolean;
+  needsNewGeneration: boolean;
   /** The number of security associations that this process created and that have since disappeared from the kernel. */
   lostCount: number;
   /**
    * True if creating some IPsec security associations was postponed. The delay gives peers time to receive this node's
    * newest keys.
    */
-  isHeld: boolean;
+  isPostponed: boolean;
 };
 
 /**
@@ -171,29 +171,29 @@ export function chooseOutbound(
 ): OutboundChoice {
   const choice: OutboundChoice = {
     add: [],
-    isGenerationWanted: false,
+    needsNewGeneration: false,
     lostCount: 0,
-    isHeld: false,
+    isPostponed: false,
   };
   for (const { peerId, keyId, target, byGeneration } of keyed.outbound) {
     const newest = byGeneration.at(-1);
     if (newest && isInstalled(actual, newest.association)) continue;
     const name = `${peerId} ${keyId}`;
-    const isOwnGeneration = newest !== undefined && newest.generation === sender.drawn;
-    if (isOwnGeneration && !sender.made.has(name)) {
+    const isOwnGeneration = newest !== undefined && newest.generation === sender.generation;
+    if (isOwnGeneration && !sender.created.has(name)) {
       const hasOlder = keyed.allowed.some(
         (candidate) => candidate.target === target && isInstalled(actual, candidate),
       );
-      if (isHolding && hasOlder) choice.isHeld = true;
+      if (isHolding && hasOlder) choice.isPostponed = true;
       else choice.add.push({ name, association: newest.association });
       continue;
     }
     if (isOwnGeneration) choice.lostCount += 1;
     // Wait until the managers have confirmed this node's newest key generation before requesting another one.
     const isUnconfirmed =
-      sender.drawn !== undefined &&
-      !byGeneration.some((candidate) => candidate.generation === sender.drawn);
-    if (!isUnconfirmed) choice.isGenerationWanted = true;
+      sender.generation !== undefined &&
+      !byGeneration.some((candidate) => candidate.generation === sender.generation);
+    if (!isUnconfirmed) choice.needsNewGeneration = true;
   }
   return choice;
 }

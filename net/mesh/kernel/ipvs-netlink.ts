@@ -71,7 +71,7 @@ const METHOD_NAT = 0;
 const BATCH = 64;
 export type IpvsTimeouts = { tcpS: number; finS: number; udpS: number };
 
-export type IpvsFound = IpvsScheduling & {
+export type IpvsServiceInfo = IpvsScheduling & {
   mark: number;
   /** The number of connections since the service was created. */
   connections: number;
@@ -79,7 +79,7 @@ export type IpvsFound = IpvsScheduling & {
 
 export type Ipvs = {
   /** Lists shoal's IPVS services of one address family, without their targets. */
-  services(family: Family): IpvsFound[];
+  services(family: Family): IpvsServiceInfo[];
   targets(family: Family, mark: number): Map<string, number>;
   /**
    * Runs the IPVS commands.

@@ -95,7 +95,7 @@ export type FamilyState = {
   /** The routes to tasks on other nodes, by task key. Excludes tasks that have an address conflict. */
   routes: Runs<MeshRoute>;
   /** The routes to tasks that have an address conflict (see `claims`). */
-  contestedRoutes: MeshRoute[];
+  conflictingRoutes: MeshRoute[];
   /** Routes to virtual IPs, sorted. */
   serviceRoutes: MeshRoute[];
   /** The tasks' addresses, each as `<address>@<node ID>@<task ID>`, grouped by task key. */
@@ -167,7 +167,7 @@ export function planFamily(
     claims,
     tasksOf,
     routes,
-    contestedRoutes: resolveRouteConflicts(contested, hosts, localAddresses, virtualIps),
+    conflictingRoutes: resolveRouteConflicts(contested, hosts, localAddresses, virtualIps),
     serviceRoutes: serviceRoutes(
       context,
       virtualIps.filter(({ address }) => !nodes.has(address)),

@@ -216,7 +216,7 @@ export function withLists(
 }
 
 function joinRoutes(toNodes: MeshRoute[], state: FamilyState): MeshRoute[] {
-  return toNodes.concat(state.routes.items, state.contestedRoutes, state.serviceRoutes);
+  return toNodes.concat(state.routes.items, state.conflictingRoutes, state.serviceRoutes);
 }
 
 function withFilterLists(filter: FixedFilter, state: FamilyState): FilterPlan {

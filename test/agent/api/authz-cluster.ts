@@ -79,7 +79,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
   const { propose } = ports;
   const validate: typeof propose = async (actions) => {
     const scratch = createScratch(ports.rows, ports.nowMs());
-    for (const action of actions) scratch.do(action);
+    for (const action of actions) scratch.apply(action);
     effects.push("proposal");
     return { index: ports.rows.index };
   };
@@ -115,7 +115,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
       isManager: () => true,
       choose: createRemoteRouter(ports, visits),
     },
-    limits: { node: ports, visits },
+    limits: { node: ports, audit: visits },
   });
   return {
     cluster,

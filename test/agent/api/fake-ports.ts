@@ -94,7 +94,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   // The directory can be removed at once, because the tests use only the keys held in memory.
   const vaultDir = mkdtempSync(join(tmpdir(), "shoal-vault-"));
   const vault = openVault(vaultDir);
-  vault.make(START_MS);
+  vault.createKey(START_MS);
   rmSync(vaultDir, { recursive: true });
   const ports: FakePorts = {
     vault,

@@ -157,7 +157,7 @@ describe("the API over TLS", () => {
     const files = filesOf("certs/server-127.0.0.1");
     const onProblem = (message: string) => void told.push(message);
     const other = await startTlsListener({ ...options(files), onProblem });
-    const { notAfterMs, path } = other.certificateEnd();
+    const { notAfterMs, path } = other.certificateExpiry();
     expect(path).toBe(files.tlscert);
     await Bun.sleep(100);
     await other.close();

@@ -20,14 +20,14 @@ const endpoint = (taskId: string, address: string): EndpointEntry => ({
   addresses: [{ networkId: "n", address }],
   isReady: true,
 });
-const flow = (asked: string, askedPort: number, source: string, isOver = false) => ({
+const flow = (destination: string, destinationPort: number, source: string, isClosed = false) => ({
   family: "ipv4" as const,
-  asked: addressDigits("ipv4", asked),
-  askedPort,
+  destination: addressDigits("ipv4", destination),
+  destinationPort,
   replySource: addressDigits("ipv4", source),
   protocol: TCP,
-  isTranslated: asked !== source,
-  isOver,
+  isTranslated: destination !== source,
+  isClosed,
 });
 
 test("counts open connections to published ports by task", () => {

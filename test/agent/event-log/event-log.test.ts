@@ -188,7 +188,7 @@ const placed = (number: number, nodeId: string, set: Partial<Task> = {}): Change
 const textsOf = async (batches: Change[][]) => {
   const here = open();
   for (const batch of batches) {
-    here.take(batch);
+    here.recordChanges(batch);
     // Flush to disk between batches, as another manager might.
     await here.read(ALL);
   }
@@ -231,7 +231,7 @@ test("300 tasks moved from a dead host produce one entry, however the changes ar
 test("consecutive moves produce one line on disk, with the final count", async () => {
   const here = open();
   for (let at = 1; at <= 50; at++) {
-    here.take([placed(at, "n4")]);
+    here.recordChanges([placed(at, "n4")]);
     const [entry] = await here.read(ALL);
     expect(entry?.text).toStartWith(at === 1 ? "moved" : `${at} tasks moved`);
   }

@@ -1,8 +1,8 @@
 /** Tests the reconstruction of past services and nodes from the event log. */
 import { expect, test } from "bun:test";
 import { createEntryBuilder, entryOfEvent } from "../../../agent/event-log/entries.ts";
-import type { Facts, EventLogEntry } from "../../../agent/event-log/entry.ts";
-import { lastingFacts, objectsAt } from "../../../agent/event-log/history.ts";
+import type { Attributes, EventLogEntry } from "../../../agent/event-log/entry.ts";
+import { stateAttributes, objectsAt } from "../../../agent/event-log/history.ts";
 import { createClusterEvents, describeService } from "../../../agent/manager/cluster-events.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import type { Change } from "../../../core/store/action.ts";
@@ -16,9 +16,9 @@ const entry = (atMs: number, text: string, set: Partial<EventLogEntry> = {}): Ev
   text,
   ...set,
 });
-const web = (image: string, replicas = "3"): Facts => ({ image, replicas });
+const web = (image: string, replicas = "3"): Attributes => ({ image, replicas });
 /** Returns the service at a given time. `now` is its current state. */
-const at = (atMs: number, entries: EventLogEntry[], now?: Facts) =>
+const at = (atMs: number, entries: EventLogEntry[], now?: Attributes) =>
   objectsAt("service", atMs, {
     entries,
     now: now ? [{ id: "web", name: "web", facts: now }] : [],
@@ -100,7 +100,7 @@ test("entries written by managers include the state before and after", () => {
   take("remove", scaled);
   const then = (atMs: number) => objectsAt("service", atMs, { entries: written, now: [] })[0]?.was;
   expect(then(5)).toBeUndefined();
-  expect(then(20)).toEqual(lastingFacts(describeService(first).tracked));
+  expect(then(20)).toEqual(stateAttributes(describeService(first).tracked));
   expect(then(35)).toMatchObject({ replicas: "7" });
   expect(then(50)).toBeUndefined();
 });

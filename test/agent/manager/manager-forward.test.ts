@@ -78,7 +78,7 @@ async function follower(forward: (leaderId: string, term: number) => Promise<voi
     {
       consensus: consensus.client,
       state: state.client,
-      line: { state: port1, consensus: port2 },
+      channel: { state: port1, consensus: port2 },
       raftDir: "",
       stateDir: "",
       openReader: () => ({
@@ -135,7 +135,7 @@ test("a forwarded write is appended once, and only in its own term", async () =>
 
 test("a write at a manager whose disk is full is refused at once, naming the disk", async () => {
   const { manager, stop } = await follower(() => Promise.reject(new Error("Not to be asked")));
-  manager.useDisk({
+  manager.setDiskSpace({
     state: "critical",
     freeBytes: 0,
     text: "the file system of /x has 0 MiB left",

@@ -33,7 +33,7 @@ function madeVault(): Vault {
   const dir = mkdtempSync(join(tmpdir(), "shoal-mesh-keys-"));
   dirs.push(dir);
   const vault = openVault(dir);
-  vault.make(1);
+  vault.createKey(1);
   return vault;
 }
 
@@ -144,7 +144,7 @@ describe("keys of encrypted networks", () => {
     const secret = sealMeshKey(vault, "k1", new Uint8Array(32).fill(5));
     const meshKeys = [{ id: "k1", secret, createdAtMs: 1 }];
     applyOrThrow(rows, create("cluster", clusterDraft({ meshKeys })));
-    vault.make(2);
+    vault.createKey(2);
     for (const action of planReseal(rows, vault, (error) => {
       throw error;
     })) {

@@ -9,8 +9,8 @@ import { connectRpc } from "../../../net/rpc/client.ts";
 import { type RpcHandlers, startRpcServer } from "../../../net/rpc/server.ts";
 import { failureOf, makeCluster, makeNode } from "../../net/rpc/identities.ts";
 
-const LONG: ProbeTimeouts = { withinMs: 30_000, againMs: 20 };
-const SHORT: ProbeTimeouts = { withinMs: 300, againMs: 50 };
+const LONG: ProbeTimeouts = { totalMs: 30_000, redialMs: 20 };
+const SHORT: ProbeTimeouts = { totalMs: 300, redialMs: 50 };
 const joining = {
   csrPem: "csr",
   token: "t",

@@ -7,7 +7,7 @@ type Parts = Parameters<ReturnType<typeof createRaftMember>["keep"]>[0];
 
 /** Builds only the dependencies that a manager needs up to fetching its keys. */
 const portsOf = (learn: () => Promise<void>) =>
-  ({ keys: { learn }, log: pino({ level: "silent" }) }) as unknown as RaftMemberDeps;
+  ({ keys: { fetchKeys: learn }, log: pino({ level: "silent" }) }) as unknown as RaftMemberDeps;
 
 test("a node that leaves while fetching keys ignores the resulting errors", async () => {
   let isCurrent = true;

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import {
-  AWAITED_MS,
+  DEPENDENCY_WAIT_MS,
   awaitedServices,
   heldUntilMs,
   type RemoteTask,
@@ -20,7 +20,7 @@ function isHeld(needs: string, here: readonly TaskState[], there?: readonly bool
   const records = new Map(here.map((state, n) => [`db${n}`, record(state)]));
   const elsewhere = there?.map((isServing): RemoteTask => ({ serviceName: "db", isServing }));
   const untilMs = heldUntilMs(shop(needs), { tasks, records, elsewhere, aloneFromMs: 5_000 });
-  if (untilMs !== undefined) expect(untilMs).toBe(5_000 + AWAITED_MS);
+  if (untilMs !== undefined) expect(untilMs).toBe(5_000 + DEPENDENCY_WAIT_MS);
   return untilMs !== undefined;
 }
 

@@ -6,7 +6,7 @@ import {
   openSigningCa,
   openTokens,
   openUnlockKey,
-  sealedParts,
+  sealSecretFields,
   sealInitialProposal,
   sealRotation,
   sealTokens,
@@ -29,7 +29,7 @@ function aVault(): Vault {
   const dir = mkdtempSync(join(tmpdir(), "shoal-cluster-secrets-"));
   dirs.push(dir);
   const vault = openVault(dir);
-  vault.make(1);
+  vault.createKey(1);
   return vault;
 }
 const ROTATION = {
@@ -58,13 +58,13 @@ describe("plaintext secrets in the cluster object", () => {
     const clear = aCluster({ caRotation: ROTATION, unlockKey, spec: locked() });
     expect(openSigningCa(vault, clear)).toEqual({ certificatePem: "NEW", keyPem: "NEW KEY" });
     expect(openTokens(vault, clear)).toEqual(clear.joinTokens);
-    const set = sealedParts(vault, clear);
+    const set = sealSecretFields(vault, clear);
     const sealed: Cluster = { ...clear, ...set };
     const text = JSON.stringify(sealed);
     for (const word of ['KEY"', unlockKey, '"w2"', '"m2"', '"w"', '"m"']) {
       expect(text).not.toContain(word);
     }
-    expect(sealedParts(vault, sealed)).toBeUndefined();
+    expect(sealSecretFields(vault, sealed)).toBeUndefined();
     expect(openSigningCa(vault, sealed).keyPem).toBe("NEW KEY");
     expect(
       openSigningCa(vault, { ...sealed, caRotation: { ...ROTATION, isSigning: false } }),

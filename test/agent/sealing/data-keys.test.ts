@@ -62,8 +62,8 @@ function cluster() {
   const vaults: Vault[] = homes.map((dir) => openVault(dir));
   const isUp = [true, true, true];
   const vaultOf = (name: Name): Vault => vaults[name]!;
-  vaultOf(0).make(1);
-  for (const name of [1, 2] as const) vaultOf(name).learn(vaultOf(0).keys());
+  vaultOf(0).createKey(1);
+  for (const name of [1, 2] as const) vaultOf(name).addKeys(vaultOf(0).keys());
   const founding = { id: "p", atMs: 0, mode: "all" as const, actions: [] };
   apply(
     sealInitialProposal(vaultOf(0), { ...founding, actions: [create("cluster", clusterDraft())] })
@@ -76,16 +76,16 @@ function cluster() {
   );
   let count = 0;
   const follow = () => {
-    for (const name of MANAGERS) vaultOf(name).follow(rows.cluster()?.dataKeys);
+    for (const name of MANAGERS) vaultOf(name).setKeyIds(rows.cluster()?.dataKeys);
   };
   const steps = {
     rotate: (name: Name) => {
-      apply(planRotation(rows.cluster()!, vaultOf(name).prepare(++count)));
+      apply(planRotation(rows.cluster()!, vaultOf(name).createNextKey(++count)));
     },
     learn: (name: Name) => {
       if (!vaultOf(name).isMissingKeys()) return;
       for (const other of MANAGERS) {
-        if (isUp[other]) vaultOf(name).learn(vaultOf(other).keys());
+        if (isUp[other]) vaultOf(name).addKeys(vaultOf(other).keys());
       }
     },
     say: (name: Name) => apply(planKeyAcknowledgement(rows, vaultOf(name), `m${name}`)),

@@ -84,10 +84,10 @@ function start(of = dir, unlockKey?: Uint8Array) {
 /** Creates a manager's files in `dir`, under this unlock key. */
 function manager(unlockKey?: Uint8Array) {
   const parts = start();
-  parts.lock.make();
+  parts.lock.ensureKey();
   savePki(dir, identity, parts.lock.files);
-  parts.vault.make(1);
-  parts.lock.follow(unlockKey, parts.reseal);
+  parts.vault.createKey(1);
+  parts.lock.setUnlockKey(unlockKey, parts.reseal);
   return { ...parts, keys: parts.vault.keys() };
 }
 
@@ -158,16 +158,16 @@ describe("a manager's files", () => {
   test("in plaintext from an older version are read, and encrypted at the next start", () => {
     savePki(dir, identity);
     const old = openVault(dir);
-    old.make(1);
+    old.createKey(1);
     const seen = crashEverywhere(
       (of) => {
         const { lock, reseal } = start(of);
-        lock.settle(reseal);
+        lock.finishKeyChange(reseal);
       },
       (of) => opener(of, {}, old.keys()),
       (of) => {
         const { lock, reseal } = start(of);
-        lock.settle(reseal);
+        lock.finishKeyChange(reseal);
         expect(privateTexts(of)).not.toContain("PRIVATE KEY");
       },
     );
@@ -178,7 +178,7 @@ describe("a manager's files", () => {
     const { lock } = manager();
     const before = textOf(lockPath());
     const parts = start();
-    parts.lock.follow(K1, parts.reseal);
+    parts.lock.setUnlockKey(K1, parts.reseal);
     expect(lock.isLocked()).toBe(false);
     expect(openLock(dir).isLocked()).toBe(true);
     // The lock key that was stored in plaintext no longer decrypts anything.
@@ -196,10 +196,10 @@ describe("a manager's files", () => {
     const { lock, reseal } = manager(K1);
     const files = () => [pkiPaths(dir).key, join(dir, "pki/data-keys.json")].map(textOf);
     const before = files();
-    lock.follow(K2, reseal);
-    lock.follow(undefined, reseal);
+    lock.setUnlockKey(K2, reseal);
+    lock.setUnlockKey(undefined, reseal);
     expect(files()).toEqual(before);
-    lock.follow(K1, reseal);
+    lock.setUnlockKey(K1, reseal);
     expect(files()).not.toEqual(before);
   });
 });
@@ -210,7 +210,7 @@ describe("a crash at any point", () => {
     const { keys } = manager(from);
     const run = (of: string) => {
       const { lock, reseal } = start(of, from);
-      if (!lock.isLocked()) lock.follow(to, reseal);
+      if (!lock.isLocked()) lock.setUnlockKey(to, reseal);
     };
     return crashEverywhere(
       run,
@@ -218,9 +218,9 @@ describe("a crash at any point", () => {
       (of) => {
         const name = opener(of, all, keys);
         const { lock, reseal } = start(of, all[name as keyof typeof all]);
-        lock.settle(reseal);
-        lock.follow(to, reseal);
-        expect(lock.isAt(to)).toBe(true);
+        lock.finishKeyChange(reseal);
+        lock.setUnlockKey(to, reseal);
+        expect(lock.usesUnlockKey(to)).toBe(true);
         opener(of, all, keys);
       },
     );
@@ -294,11 +294,11 @@ describe("failures", () => {
     const full = () => {
       throw new Error("ENOSPC");
     };
-    for (let i = 0; i < 3; i++) expect(() => lock.follow(K1, full)).toThrow("ENOSPC");
-    expect(lock.isAt(K1)).toBe(false);
+    for (let i = 0; i < 3; i++) expect(() => lock.setUnlockKey(K1, full)).toThrow("ENOSPC");
+    expect(lock.usesUnlockKey(K1)).toBe(false);
     expect(opener(dir, { K1 }, keys)).toBe("K1");
-    lock.follow(K1, reseal);
-    expect(lock.isAt(K1)).toBe(true);
+    lock.setUnlockKey(K1, reseal);
+    expect(lock.usesUnlockKey(K1)).toBe(true);
   });
 });
 
@@ -343,24 +343,24 @@ describe("startLockController()", () => {
     });
     cluster = clusterWith(sealUnlockKey(vault, one));
     keeper.wake();
-    await waitFor(() => lock.isAt(parseUnlockKey(one)));
+    await waitFor(() => lock.usesUnlockKey(parseUnlockKey(one)));
     expect(failures).toBeLessThan(0);
     cluster = clusterWith(sealUnlockKey(vault, two));
     keeper.wake();
-    await waitFor(() => lock.isAt(parseUnlockKey(two)));
+    await waitFor(() => lock.usesUnlockKey(parseUnlockKey(two)));
     cluster = clusterWith(undefined);
     keeper.wake();
-    await waitFor(() => lock.isAt(undefined));
+    await waitFor(() => lock.usesUnlockKey(undefined));
     keeper.stop();
     cluster = clusterWith(sealUnlockKey(vault, one));
     keeper.wake();
-    expect(lock.isAt(undefined)).toBe(true);
+    expect(lock.usesUnlockKey(undefined)).toBe(true);
   });
 
   test("does not disable autolock on the basis of a stale or empty local state", async () => {
     const { lock, vault, reseal } = manager();
     const key = makeUnlockKey();
-    lock.follow(parseUnlockKey(key), reseal);
+    lock.setUnlockKey(parseUnlockKey(key), reseal);
     const now = clusterWith(sealUnlockKey(vault, key));
     let local: Cluster | undefined;
     let reads = 0;

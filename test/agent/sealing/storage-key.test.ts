@@ -33,7 +33,7 @@ const UNLOCK_KEY = new Uint8Array(32).fill(9);
 test("a manager's storage key is created once and survives a restart", () => {
   const dir = tempDir();
   const lock = openLock(dir);
-  lock.make();
+  lock.ensureKey();
   const key = loadStorageKey(dir, lock.files);
   expect(key).toHaveLength(32);
   expect(loadStorageKey(dir, openLock(dir).files)).toEqual(key);
@@ -47,11 +47,11 @@ test("a manager's storage key is created once and survives a restart", () => {
 test("a locked manager's storage key needs the unlock key", () => {
   const dir = tempDir();
   const lock = openLock(dir);
-  lock.make();
+  lock.ensureKey();
   const key = loadStorageKey(dir, lock.files);
   const path = join(dir, "pki/storage-key");
   const before = readFileSync(path, "utf8");
-  lock.follow(UNLOCK_KEY, () => resealStorageKey(dir, lock.files));
+  lock.setUnlockKey(UNLOCK_KEY, () => resealStorageKey(dir, lock.files));
   expect(readFileSync(path, "utf8").split("\n")[0]).not.toBe(before.split("\n")[0]);
   const locked = openLock(dir);
   expect(locked.isLocked()).toBe(true);
@@ -60,7 +60,7 @@ test("a locked manager's storage key needs the unlock key", () => {
   expect(loadStorageKey(dir, locked.files)).toEqual(key);
   // Put back the file that was encrypted with the old lock key.
   writeFileSync(path, before);
-  expect(locked.isAt(UNLOCK_KEY)).toBe(true);
+  expect(locked.usesUnlockKey(UNLOCK_KEY)).toBe(true);
   expect(codeOf(() => loadStorageKey(dir, locked.files))).toBe("internal");
 });
 

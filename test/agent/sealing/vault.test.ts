@@ -58,7 +58,7 @@ test("data keys are stored in their own file, survive a restart and are deleted 
   const vault = openVault(dir);
   expect(vault.isMissingKeys()).toBe(true);
   expect(codeOf(() => vault.seal("a", new Uint8Array(1)))).toBe("unavailable");
-  vault.make(1);
+  vault.createKey(1);
   const sealed = vault.seal("a", new Uint8Array([7]));
   expect(statSync(join(dir, "pki/data-keys.json")).mode & 0o777).toBe(0o600);
   const again = openVault(dir);
@@ -71,15 +71,15 @@ test("data keys are stored in their own file, survive a restart and are deleted 
 
 test("a manager learns other managers' keys, keeps its own and encrypts with the newest", () => {
   const [older, newer] = [openVault(tempDir()), openVault(tempDir())];
-  older.make(1);
-  newer.make(2);
+  older.createKey(1);
+  newer.createKey(2);
   const sealed = newer.seal("a", new Uint8Array([7]));
   expect(older.isMissingKeys()).toBe(false);
   expect(codeOf(() => older.open("a", sealed))).toBe("unavailable");
   expect(older.isMissingKeys()).toBe(true);
-  expect(older.learn(newer.keys())).toBe(true);
-  expect(older.learn(newer.keys())).toBe(false);
-  expect(older.learn([{ id: "short", createdAtMs: 9, key: "AA==" }])).toBe(false);
+  expect(older.addKeys(newer.keys())).toBe(true);
+  expect(older.addKeys(newer.keys())).toBe(false);
+  expect(older.addKeys([{ id: "short", createdAtMs: 9, key: "AA==" }])).toBe(false);
   expect(older.isMissingKeys()).toBe(false);
   expect([...older.open("a", sealed)]).toEqual([7]);
   const ownId = newer.keys()[0]?.id ?? "";
@@ -88,7 +88,7 @@ test("a manager learns other managers' keys, keeps its own and encrypts with the
 
 test("a node receives its secrets and credentials decrypted, and the rest of the message unchanged", () => {
   const vault = openVault(tempDir());
-  vault.make(1);
+  vault.createKey(1);
   const secret = aSecret("s1", "pass", "hunter2");
   const stored = { ...secret, spec: sealSecret(vault, "s1", secret.spec) };
   expect(JSON.stringify(stored)).not.toContain(secret.spec.Data ?? "?");
@@ -113,7 +113,7 @@ test("a node receives its secrets and credentials decrypted, and the rest of the
 
 test("a value that cannot be decrypted is omitted and reported without its content", () => {
   const vault = openVault(tempDir());
-  vault.make(1);
+  vault.createKey(1);
   const spec = sealSecret(vault, "s1", aSecret("s1", "pass", "hunter2").spec);
   const task = aTask("t1", {
     container: { PullOptions: { RegistryAuth: sealRegistryAuth(vault, "auth") } },

@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, test } from "bun:test";
-import { planStack, type StackPlan, type StackWish } from "../../../agent/stacks/plan.ts";
+import { planStack, type StackPlan, type StackDeployment } from "../../../agent/stacks/plan.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import {
   STACK_ID_LABEL,
@@ -45,8 +45,8 @@ beforeEach(() => {
   ports = createFakePorts("/nowhere");
 });
 
-function plan(given: StackModel, set: Partial<StackWish> = {}): StackPlan {
-  const wish: StackWish = {
+function plan(given: StackModel, set: Partial<StackDeployment> = {}): StackPlan {
+  const wish: StackDeployment = {
     name: "shop",
     files: [{ name: "compose.yaml", text: JSON.stringify(given) }],
     model: given,

@@ -39,7 +39,7 @@ function start(): Sampler {
     container: ({ id }) => containers.get(id),
     space: () => undefined,
     nowMs: () => nowMs,
-    steadyMs: () => nowMs,
+    monotonicMs: () => nowMs,
     sleep: async (ms) => pass(ms / 1_000),
   });
   samplers.push(sampler);
@@ -62,27 +62,27 @@ test("the first request waits for a second reading, and a request soon after doe
   containers.set("a", { cpuSeconds: 1e6, memoryBytes: 50, networkBytes: 1e9 });
   const sampler = start();
   const task = { taskId: "task-a", cpus: 0.5, memoryBytes: 50, networkBytesPerS: 100 };
-  const first = await sampler.use();
+  const first = await sampler.usage();
   expect(first).toEqual({ host: { cpus: 2, memoryBytes: 4_000 }, tasks: [task] });
   const beganMs = nowMs;
   pass(5);
-  expect((await sampler.use()).tasks).toEqual([task]);
+  expect((await sampler.usage()).tasks).toEqual([task]);
   expect(nowMs).toBe(beganMs + 5_000);
 });
 
 test("a container without an earlier reading is omitted", async () => {
   const sampler = start();
-  await sampler.use();
+  await sampler.usage();
   pass(5);
   containers.set("new", { cpuSeconds: 1e6, memoryBytes: 50 });
-  expect((await sampler.use()).tasks).toEqual([]);
+  expect((await sampler.usage()).tasks).toEqual([]);
   pass(5);
-  expect((await sampler.use()).tasks).toHaveLength(1);
+  expect((await sampler.usage()).tasks).toHaveLength(1);
   // Simulate a recreated interface, and missing host counters.
   host = undefined;
   pass(5);
   containers.set("new", { cpuSeconds: 1e6 + 9, memoryBytes: 50, networkBytes: 3 });
-  const { host: told, tasks } = await sampler.use();
+  const { host: told, tasks } = await sampler.usage();
   expect(told).toBeUndefined();
   expect(tasks[0]?.networkBytesPerS).toBeUndefined();
 });
@@ -99,16 +99,16 @@ test("the history survives an agent restart, and old samples expire", async () =
   // Simulate a power failure in the middle of a line.
   writeFileSync(join(dir, file), `${readFileSync(join(dir, file), "utf8")}{"atMs":17`);
   const next = start();
-  const curve = (await next.use("task-a")).past ?? [];
+  const curve = (await next.usage("task-a")).past ?? [];
   expect(curve.map(({ cpus }) => cpus)).toEqual(Array.from({ length: 6 }, () => 0.5));
-  expect((await next.use("host")).past?.[0]).toMatchObject({ cpus: 2, memoryBytes: 4_000 });
-  expect((await next.use("task-b")).past).toEqual([]);
+  expect((await next.usage("host")).past?.[0]).toMatchObject({ cpus: 2, memoryBytes: 4_000 });
+  expect((await next.usage("task-b")).past).toEqual([]);
 
   for (let hour = 0; hour < 40; hour++) {
     pass(3_600);
     next.sample();
   }
-  expect((await next.use("task-a")).past).toHaveLength(8);
+  expect((await next.usage("task-a")).past).toHaveLength(8);
   expect(readdirSync(dir).length).toBeLessThanOrEqual(2);
   next.forget();
   expect(readdirSync(dir)).toEqual([]);
@@ -133,7 +133,7 @@ test("the history is sorted and bounded despite clock changes and restarts", asy
     nowMs -= 900_000;
   }
   nowMs += 900_000;
-  const times = ((await start().use("task-a")).past ?? []).map(({ atMs }) => atMs);
+  const times = ((await start().usage("task-a")).past ?? []).map(({ atMs }) => atMs);
   expect(times).toHaveLength(1_000);
   expect(times).toEqual(times.toSorted((one, other) => one - other));
 });
@@ -145,7 +145,7 @@ test("an unwritable disk affects only the history", async () => {
   pass(120);
   sampler.sample();
   sampler.stop();
-  expect((await sampler.use()).host?.cpus).toBe(2);
+  expect((await sampler.usage()).host?.cpus).toBe(2);
   expect(existsSync(join(dir, "use"))).toBe(false);
 });
 

@@ -25,7 +25,7 @@ function plan(meshKeys: MeshKey[], nodes: NodeObject[], networks = [encrypted()]
   // Only this field is read.
   const cluster = { meshKeys } as unknown as Cluster;
   const view = { cluster: () => cluster, networks: () => networks, nodes: () => nodes };
-  const { kept, isNewWanted, isDue } = planMeshKeys(view, NOW);
+  const { kept, needsNewKey: isNewWanted, hasChanges: isDue } = planMeshKeys(view, NOW);
   return { kept: kept.map(({ id }) => id), isNewWanted, isDue };
 }
 

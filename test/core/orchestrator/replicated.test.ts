@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { planReplicated } from "../../../core/orchestrator/replicated.ts";
 import { defaultClusterSpec } from "../../../core/objects/cluster.ts";
-import { TASKS_OF_SERVICE_MAX } from "../../../core/objects/service.ts";
+import { TASKS_PER_SERVICE_MAX } from "../../../core/objects/service.ts";
 import { logDriverOf } from "../../../core/objects/task.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { seededRandom } from "../../../core/random.ts";
@@ -51,7 +51,7 @@ describe("planReplicated()", () => {
 
   test("limits the tasks of a service, even if an older version accepted more replicas", () => {
     const web = aService("web", { replicas: 1e12 });
-    const tasks = Array.from({ length: TASKS_OF_SERVICE_MAX - 10 }, (_, at) =>
+    const tasks = Array.from({ length: TASKS_PER_SERVICE_MAX - 10 }, (_, at) =>
       aTask(web, { slot: at + 1, nodeId: "n1" }),
     );
     const { view } = aState({ nodes: threeNodes(), services: [web], tasks });

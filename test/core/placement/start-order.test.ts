@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Task, TaskState } from "../../../core/objects/task.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
-import { waitOf } from "../../../core/placement/start-order.ts";
+import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import {
   type AgentModel,
@@ -73,7 +73,7 @@ describe("a first start", () => {
     runToQuiet(cluster, { planners, agent, nowMs });
     expect(runningTasks(cluster.view, "web")).toHaveLength(2);
     const service = cluster.view.service("web");
-    expect(service && waitOf(cluster.view, service)).toBeUndefined();
+    expect(service && dependencyWaitOf(cluster.view, service)).toBeUndefined();
   });
 
   test("with the condition started, proceeds once the dependency has started, healthy or not", () => {

@@ -3,7 +3,7 @@ import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { decodeFrame, encodeFrame } from "../../../core/raft/codec.ts";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
-import { createHost, hasWork, pushInput, runTurn } from "../../../core/raft/host.ts";
+import { createHost, hasWork, pushInput, runIteration } from "../../../core/raft/host.ts";
 import type { Entry, Message } from "../../../core/raft/messages.ts";
 import { seededRandom } from "../../../core/random.ts";
 import { createDisk } from "../../sim/disk.ts";
@@ -102,7 +102,7 @@ function member() {
       storage: disk,
       send: nothing,
       state: { apply: nothing, restore: nothing, leadership: nothing, takeSnapshot: nothing },
-      answer: nothing,
+      respond: nothing,
       statusChanged: nothing,
       removed: nothing,
       rejected: nothing,
@@ -130,7 +130,7 @@ test("a member survives any sequence of messages from a peer", () => {
           const change = { type: "add-learner", nodeId: "d", addr: "d:1" } as const;
           pushInput(host, { type: "conf-change", requestId: at, change });
         }
-        for (let turns = 0; turns < 10 && hasWork(host); turns++) runTurn(host);
+        for (let turns = 0; turns < 10 && hasWork(host); turns++) runIteration(host);
         roles.add(host.raft.role);
       }
     }),

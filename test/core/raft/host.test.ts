@@ -7,7 +7,7 @@ import {
   type Host,
   INPUTS_MAX,
   pushInput,
-  runTurn,
+  runIteration,
 } from "../../../core/raft/host.ts";
 import type { RaftResponse } from "../../../core/raft/raft.ts";
 import { bootstrapBatch } from "../../../core/raft/sqlite-log.ts";
@@ -52,7 +52,7 @@ function start(
         leadership: ({ isLeader }) => duties.push(`leads ${isLeader}`),
         takeSnapshot: () => duties.push("take-snapshot"),
       },
-      answer: (answer) => {
+      respond: (answer) => {
         answers.push(answer);
         duties.push(`answer ${answer.type}`);
       },
@@ -80,23 +80,23 @@ function busyLeader(count: number): Recorded & { disk: Disk } {
   const disk = founded();
   const recorded = start(disk, { snapshotEntries: 5 });
   pushInput(recorded.host, { type: "tick" });
-  runTurn(recorded.host);
+  runIteration(recorded.host);
   for (let i = 1; i <= count; i++) pushInput(recorded.host, proposal(i));
-  runTurn(recorded.host);
+  runIteration(recorded.host);
   pushInput(recorded.host, { type: "state-applied", index: 2 + count });
-  runTurn(recorded.host);
+  runIteration(recorded.host);
   return { ...recorded, disk };
 }
 
-describe("runTurn()", () => {
+describe("runIteration()", () => {
   test("persists, applies, then reports leadership; the proposals of one iteration share an fsync", () => {
     const { host, duties } = start(founded());
     pushInput(host, { type: "tick" });
-    runTurn(host);
+    runIteration(host);
     expect(duties).toEqual(["persist 2", "apply 1", "apply 2", "leads true"]);
     duties.length = 0;
     for (let i = 1; i <= 3; i++) pushInput(host, proposal(i));
-    runTurn(host);
+    runIteration(host);
     expect(duties).toEqual([
       "persist 3,4,5",
       "apply 3,4,5",
@@ -113,7 +113,7 @@ describe("runTurn()", () => {
     pushInput(host, { type: "state-snapshot", index: 8, data });
     let turns = 0;
     while (hasWork(host)) {
-      runTurn(host);
+      runIteration(host);
       turns++;
     }
     expect(turns).toBe(5); // receive, three chunks, commit
@@ -133,7 +133,7 @@ describe("runTurn()", () => {
     const frame = encodeFrame([{ type: "timeout-now", term: 1 }]);
     frame[frame.length - 1] = 0xff;
     pushInput(host, { type: "peer-frame", from: "b", frame });
-    runTurn(host);
+    runIteration(host);
     expect([host.damagedCount, host.raft.term]).toEqual([1, 1]);
   });
 });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { configurationOf, votersOf } from "../../../core/raft/configuration.ts";
 import {
   MEMBERS_MAX,
-  type MembershipFacts,
+  type LeaderMemberState,
   planMembership,
 } from "../../../core/raft/membership.ts";
 import type { Configuration } from "../../../core/raft/messages.ts";
@@ -25,7 +25,7 @@ function show(configuration: Configuration): string {
 function plan(
   before: string,
   change: MembershipChange,
-  known: Partial<MembershipFacts> = {},
+  known: Partial<LeaderMemberState> = {},
 ): string {
   const facts = { isActive: () => true, matchIndex: () => 1_000, lastIndex: 1_000, ...known };
   const result = planMembership(members(before), change, facts);

@@ -10,7 +10,7 @@ import {
   INFLIGHT_APPENDS_MAX,
   INFLIGHT_BYTES_MAX,
   newProgress,
-  retreat,
+  decreaseNextIndex,
 } from "../../../core/raft/progress.ts";
 
 function replicating(matchIndex: number) {
@@ -26,17 +26,17 @@ describe("progress", () => {
     expect(canAppend(progress)).toBe(true);
     progress.isProbing = true;
     expect(canAppend(progress)).toBe(false);
-    expect(retreat(progress, 4, 2)).toBe(true);
+    expect(decreaseNextIndex(progress, 4, 2)).toBe(true);
     expect([progress.nextIndex, canAppend(progress)]).toEqual([3, true]);
   });
 
   test("ignores a stale rejection and never moves back past the match index", () => {
     const probing = newProgress(5, 0, 1);
-    expect(retreat(probing, 9, 0)).toBe(false);
+    expect(decreaseNextIndex(probing, 9, 0)).toBe(false);
     const progress = replicating(4);
     progress.nextIndex = 9;
-    expect(retreat(progress, 3, 0)).toBe(false);
-    expect(retreat(progress, 8, 0)).toBe(true);
+    expect(decreaseNextIndex(progress, 3, 0)).toBe(false);
+    expect(decreaseNextIndex(progress, 8, 0)).toBe(true);
     expect([progress.state, progress.nextIndex, progress.matchIndex]).toEqual(["probe", 5, 4]);
   });
 
@@ -59,7 +59,7 @@ describe("progress", () => {
     const progress = newProgress(1, 0, 1);
     becomeSnapshot(progress, { index: 7, pieceCount: 3 }, 11);
     expect(canAppend(progress)).toBe(false);
-    expect(retreat(progress, 0, 0)).toBe(false);
+    expect(decreaseNextIndex(progress, 0, 0)).toBe(false);
     expect(advanceMatch(progress, 7)).toBe(true);
     becomeReplicate(progress);
     expect([progress.nextIndex, progress.snapshot]).toEqual([8, undefined]);

@@ -75,7 +75,7 @@ function carryOut(raft: Raft): Done {
   for (let ready = takeReady(raft); ready; ready = takeReady(raft)) {
     done.readies.push(ready);
     done.sent.push(...ready.messagesBefore, ...ready.messagesAfter);
-    done.answers.push(...ready.answers);
+    done.answers.push(...ready.responses);
     if (ready.persist) step(raft, { type: "persisted" });
     const last = ready.committed.at(-1);
     if (last) step(raft, { type: "applied", index: last.index });

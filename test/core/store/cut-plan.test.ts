@@ -57,7 +57,7 @@ describe("splitPlan()", () => {
   test("omits and reports only the actions that are too large for a log entry", () => {
     const { proposals, oversized } = cut([...secrets(2, 5_000_000), ...secrets(3, 1)]);
     expect(proposals.flatMap(({ ids }) => ids)).toEqual(["x0", "x1", "x2"]);
-    expect(oversized.map(({ what }) => what)).toEqual(["secret x0", "secret x1"]);
+    expect(oversized.map(({ objectName }) => objectName)).toEqual(["secret x0", "secret x1"]);
     expect(oversized[0]?.bytes).toBeGreaterThan(5_000_000);
   });
 

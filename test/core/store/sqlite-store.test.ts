@@ -92,19 +92,19 @@ const one = (store: StateStore) =>
   store.applyEntries([entry(1, proposal([create("node", nodeDraft("n1", 1))], { id: "p1" }))]);
 
 describe("StateStore", () => {
-  test("takeEntries() is visible in memory at once, but to a reader or after a crash only once persisted", () => {
+  test("applyInMemory() is visible in memory at once, but to a reader or after a crash only once persisted", () => {
     const path = newPath();
     const store = openStateStore(path);
     const reader = openStateReader(path);
     const inFile = () => reader.read((view) => [view.index, view.nodes().length]);
-    store.takeEntries([
+    store.applyInMemory([
       entry(1, proposal([create("node", nodeDraft("n1", 1))])),
       entry(2, proposal([create("node", nodeDraft("n2", 2))])),
     ]);
     expect([store.appliedIndex, store.rows.nodes().length, inFile()]).toEqual([2, 2, [0, 0]]);
     store.persist();
     expect(inFile()).toEqual([2, 2]);
-    store.takeEntries([entry(3, proposal([{ type: "remove", table: "node", id: "n1" }]))]);
+    store.applyInMemory([entry(3, proposal([{ type: "remove", table: "node", id: "n1" }]))]);
     expect(inFile()).toEqual([2, 2]);
     store.close(); // a clean close loses nothing
     expect(inFile()).toEqual([3, 1]);

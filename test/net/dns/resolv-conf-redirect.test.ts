@@ -2,7 +2,7 @@ import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { openPlainContainers } from "../../../net/dns/plain-containers.ts";
+import { openStandaloneContainers } from "../../../net/dns/plain-containers.ts";
 import { redirectedText } from "../../../net/dns/resolv-conf-redirect.ts";
 import { waitFor } from "../../../scripts/lab/command.ts";
 
@@ -34,7 +34,7 @@ test("the file is patched in place whenever the engine writes it, also by the ne
     isEngineUpstreamGone: false,
   };
   const container = { id: "c1", addresses: ["10.0.1.5"], hasOutsideNetwork: true, redirect };
-  const first = openPlainContainers(dir);
+  const first = openStandaloneContainers(dir);
   expect(first.set({ engineSocket: "/s", engineServers: [], containers: [container] })).toEqual([]);
   const { ino } = statSync(resolvConfPath);
   writeFileSync(resolvConfPath, ENGINE);
@@ -42,7 +42,7 @@ test("the file is patched in place whenever the engine writes it, also by the ne
   first.stop();
 
   writeFileSync(resolvConfPath, ENGINE);
-  const next = openPlainContainers(dir);
+  const next = openStandaloneContainers(dir);
   expect(next.at("10.0.1.5")).toEqual(container);
   expect(text()).toContain("nameserver 10.0.1.1");
   next.set({ engineSocket: "/s", engineServers: [], containers: [] });
@@ -51,7 +51,7 @@ test("the file is patched in place whenever the engine writes it, also by the ne
 
 test("a damaged list is ignored, and a file that cannot be watched is reported", () => {
   writeFileSync(join(dir, "dns-containers.json"), '{"containers":[{');
-  const containers = openPlainContainers(dir);
+  const containers = openStandaloneContainers(dir);
   expect(containers.at("10.0.1.5")).toBeUndefined();
   const resolvConfPath = join(dir, "missing/resolv.conf");
   const redirect = {

@@ -311,7 +311,7 @@ describe("DNS server", () => {
     const answerer = await startAnswerer(HOME);
     const servers = [{ address: HOME, port: answerer.port }];
     const question = { query: query("example.com"), transport: "udp", clientAddress: "a" } as const;
-    expect(await upstream.ask({ ...question, servers })).toBeDefined();
+    expect(await upstream.forward({ ...question, servers })).toBeDefined();
     expect(asked).toEqual([]);
   });
 
@@ -322,7 +322,7 @@ describe("DNS server", () => {
     const upstream = startUpstream(() => Promise.resolve([]));
     closers.push(() => upstream.stop());
     const ask = (clientAddress: string, port: number) =>
-      upstream.ask({
+      upstream.forward({
         query: query("example.com"),
         transport: "udp",
         clientAddress,

@@ -67,7 +67,7 @@ describe("createHeadReader()", () => {
       const rest = reader.push(bytes(`${head.slice(cut)}tail`), 0);
       expect(Buffer.from(rest.head ?? []).toString()).toBe(head);
       expect(rest.end).toBe(head.length - cut);
-      expect(reader.heldBytes()).toBe(0);
+      expect(reader.bufferedBytes()).toBe(0);
     }
   });
 });

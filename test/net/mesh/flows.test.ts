@@ -94,7 +94,9 @@ describe.skipIf(process.getuid?.() !== 0 || !Bun.which("conntrack"))("the kernel
       ports: new Set([portKey("udp", 9_000), portKey("udp", 8_080)]),
     };
     const found = await flows.findByDestination({ ...wanted, family: "ipv4", isTranslated: false });
-    expect(found.map(({ askedPort, asked }) => `${asked}:${askedPort}`)).toEqual(["c0000201:9000"]);
+    expect(
+      found.map(({ destinationPort: askedPort, destination: asked }) => `${asked}:${askedPort}`),
+    ).toEqual(["c0000201:9000"]);
     expect(await flows.delete(found)).toBe(1);
     expect(
       await flows.findByDestination({ ...wanted, family: "ipv4", isTranslated: false }),

@@ -24,11 +24,11 @@ function planOf(table: MeshTable) {
 const flow = (protocol: "tcp" | "udp", askedPort: number, task: string): Flow => ({
   family: "ipv4",
   replySource: addressDigits("ipv4", task),
-  asked: addressDigits("ipv4", HOST),
-  askedPort,
+  destination: addressDigits("ipv4", HOST),
+  destinationPort: askedPort,
   protocol: PROTOCOL_NUMBERS[protocol],
   isTranslated: true,
-  isOver: false,
+  isClosed: false,
   name: Buffer.from(`${protocol} ${askedPort} of ${task}`),
 });
 
@@ -39,7 +39,7 @@ function fakeFlows(flows: readonly Flow[]) {
     find: async () => [],
     findByDestination: async (wanted) => {
       asked.push(wanted);
-      const isIt = ({ isTranslated, protocol, askedPort }: Flow) =>
+      const isIt = ({ isTranslated, protocol, destinationPort: askedPort }: Flow) =>
         isTranslated === wanted.isTranslated && wanted.ports.has(`${protocol} ${askedPort}`);
       return flows.filter(isIt);
     },

@@ -322,7 +322,7 @@ async function startThreads(agent: Agent, options: ThreadsOptions): Promise<Mana
         "state",
       ),
       // The simulated threads are already connected, and ignore these ports.
-      line: { state: {} as never, consensus: {} as never },
+      channel: { state: {} as never, consensus: {} as never },
       raftDir: "",
       stateDir: "",
       openReader: () => ({ read: (read) => read(stateThread.fileRows), close: () => {} }),

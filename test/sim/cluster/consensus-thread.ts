@@ -12,7 +12,13 @@ import type {
   ConsensusToState,
   StateToConsensus,
 } from "../../../core/threads/protocol.ts";
-import { createHost, type Host, hasWork, pushInput, runTurn } from "../../../core/raft/host.ts";
+import {
+  createHost,
+  type Host,
+  hasWork,
+  pushInput,
+  runIteration,
+} from "../../../core/raft/host.ts";
 import type { HostInput } from "../../../core/raft/host.ts";
 import { type RaftResponse, raftStatus } from "../../../core/raft/raft.ts";
 import { type Random, seededRandom } from "../../../core/random.ts";
@@ -103,7 +109,7 @@ export function startConsensusThread(options: {
             }),
           takeSnapshot: () => toState({ type: "take-snapshot" }),
         },
-        answer: settle,
+        respond: settle,
         statusChanged: (status) => thread.notify({ type: "status-changed", status }),
         removed: () => thread.notify({ type: "removed" }),
         rejected: ({ from, fault }) =>
@@ -155,7 +161,7 @@ export function startConsensusThread(options: {
       isTurnScheduled = false;
       if (!host) return;
       turnMs = 0;
-      runTurn(host);
+      runIteration(host);
       busyUntilMs = time.world.nowMs + turnMs;
       if (hasWork(host)) scheduleTurn();
     });

@@ -7,7 +7,7 @@ import type { Host as RaftHost } from "../../../core/raft/host.ts";
 import type { StoredRaft } from "../../../core/raft/raft.ts";
 import type { Random } from "../../../core/random.ts";
 import type { MemoryRows } from "../../../core/store/memory-rows.ts";
-import type { NamedManagers } from "../../../core/threads/protocol.ts";
+import type { ManagerList } from "../../../core/threads/protocol.ts";
 import type { ManagerAddress } from "../../../net/rpc/methods.ts";
 import type { PeerIdentity } from "../../../net/rpc/peer.ts";
 import { createDisk, type Disk } from "../disk.ts";
@@ -24,7 +24,7 @@ type Identity = {
   nodeId: string;
   role: NodeRole;
   managers: ManagerAddress[];
-  named?: NamedManagers;
+  named?: ManagerList;
 };
 
 export type SimHost = {

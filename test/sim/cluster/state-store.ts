@@ -80,7 +80,7 @@ export function openSimStateStore(options: {
     get appliedIndex() {
       return rows.index;
     },
-    takeEntries: (entries) => {
+    applyInMemory: (entries) => {
       const batch: AppliedBatch = { outcomes: [], changes: [] };
       for (const entry of entries) {
         if (entry.index <= rows.index) continue;

@@ -194,7 +194,7 @@ test("over TLS the certificate identifies the user, and a deployer can enter onl
       engineSocket: at("here.sock"),
       choose: createRemoteRouter(lab.ports, visits),
     },
-    limits: { node: lab.ports, visits },
+    limits: { node: lab.ports, audit: visits },
   });
   const apiOf = (name: string) => {
     const env = {

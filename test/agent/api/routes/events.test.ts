@@ -119,7 +119,7 @@ function merged(past: ClusterEvent[] = [], mark = "") {
     onEnd: () => {
       state.ends += 1;
     },
-    past,
+    pastEvents: past,
     listen: (handler) => {
       tell = handler;
       return () => {
@@ -127,7 +127,7 @@ function merged(past: ClusterEvent[] = [], mark = "") {
       };
     },
     includes: () => true,
-    mark,
+    recordPrefix: mark,
   });
   let text = "";
   let isDone = false;

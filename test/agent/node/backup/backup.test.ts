@@ -115,7 +115,7 @@ describe("backup file", () => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-backup-"));
     dirs.push(dir);
     const vault = openVault(dir);
-    vault.learn(DATA_KEYS);
+    vault.addKeys(DATA_KEYS);
     const of = (set: Partial<ReturnType<typeof clusterDraft>>) => {
       const rows = createMemoryRows();
       applyOrThrow(rows, create("cluster", clusterDraft(set)), create("node", nodeDraft("n1", 1)));
@@ -133,7 +133,7 @@ describe("backup file", () => {
     const dir = mkdtempSync(join(tmpdir(), "shoal-backup-"));
     dirs.push(dir);
     const vault = openVault(dir);
-    vault.learn(DATA_KEYS);
+    vault.addKeys(DATA_KEYS);
     const rows = createMemoryRows();
     const rootCa = sealRoot(vault, await createRootCa());
     applyOrThrow(
@@ -266,7 +266,7 @@ describe("restoreCluster()", () => {
           leadership: nothing,
           takeSnapshot: nothing,
         },
-        answer: nothing,
+        respond: nothing,
         statusChanged: nothing,
         removed: nothing,
         rejected: nothing,

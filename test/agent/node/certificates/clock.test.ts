@@ -9,7 +9,7 @@ import {
   createNodeClock,
   type NodeClock,
 } from "../../../../agent/node/certificates/clock.ts";
-import { agreedAheadMs, describeAhead } from "../../../../core/objects/node-clock.ts";
+import { agreedAheadMs, describeClockSkew } from "../../../../core/objects/node-clock.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { createRootCa, issueCertificate } from "../../../../net/pki/issue.ts";
 import type { RpcHandlers } from "../../../../net/rpc/serving.ts";
@@ -284,9 +284,9 @@ test("agreedAheadMs() follows the majority, or else the manager's own clock", ()
   expect(agreedAheadMs(0, [DAY_MS, -DAY_MS])).toBe(0);
 });
 
-test("describeAhead() gives the largest unit", () => {
-  expect(describeAhead(MINUTE_MS - 1)).toBeUndefined();
-  expect(describeAhead(-MINUTE_MS)).toBe("1 minute behind");
-  expect(describeAhead(DAY_MS - 500)).toBe("1 day ahead");
-  expect(describeAhead(3 * 3_600_000)).toBe("3 hours ahead");
+test("describeClockSkew() gives the largest unit", () => {
+  expect(describeClockSkew(MINUTE_MS - 1)).toBeUndefined();
+  expect(describeClockSkew(-MINUTE_MS)).toBe("1 minute behind");
+  expect(describeClockSkew(DAY_MS - 500)).toBe("1 day ahead");
+  expect(describeClockSkew(3 * 3_600_000)).toBe("3 hours ahead");
 });

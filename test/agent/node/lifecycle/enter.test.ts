@@ -2,7 +2,7 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { enterCluster, type Recipe } from "../../../../agent/node/lifecycle/enter.ts";
+import { enterCluster, type EntryPlan } from "../../../../agent/node/lifecycle/enter.ts";
 import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import type { NodeHost } from "../../../../agent/node/lifecycle/node-host.ts";
 import { endMembership } from "../../../../agent/node/lifecycle/member.ts";
@@ -27,7 +27,7 @@ function entering() {
     },
     clock: { begin: (tls: TlsIdentity) => tls },
   } as unknown as NodeHost;
-  const recipe: Recipe = {
+  const recipe: EntryPlan = {
     addresses: {
       listen: { host: "0.0.0.0", port: 2377 },
       advertise: { host: "10.0.0.1", port: 2377 },

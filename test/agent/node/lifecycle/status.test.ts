@@ -8,7 +8,7 @@ function statusOf({ life }: ReturnType<typeof fakeLife>, facts: Partial<StatusFa
   return localNode({
     now: life.now,
     isLocked: false,
-    waitsFor: undefined,
+    bootstrapWaitReason: undefined,
     apiCertificate: undefined,
     nowMs: 0,
     ...facts,
@@ -20,7 +20,10 @@ describe("localNode()", () => {
     const fake = fakeLife();
     expect(statusOf(fake)).toEqual({ state: "inactive", isManager: false, managers: [] });
     const waitsFor = "2 of 3 peers answer";
-    expect(statusOf(fake, { waitsFor })).toMatchObject({ state: "inactive", error: waitsFor });
+    expect(statusOf(fake, { bootstrapWaitReason: waitsFor })).toMatchObject({
+      state: "inactive",
+      error: waitsFor,
+    });
     fake.life.now.isEntering = true;
     expect(statusOf(fake).state).toBe("pending");
   });
@@ -54,7 +57,7 @@ describe("localNode()", () => {
       error: LOCKED,
       isManager: false,
     });
-    fake.life.now.trouble = "it was removed";
+    fake.life.now.blockingError = "it was removed";
     expect(statusOf(fake)).toMatchObject({ state: "error", error: "it was removed" });
   });
 });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { createHash } from "node:crypto";
 import { neededContents } from "../../../../agent/stacks/compose/compose.ts";
-import { NAMED_FILES_BYTES_MAX } from "../../../../agent/stacks/compose/environment.ts";
+import { REFERENCED_FILES_BYTES_MAX } from "../../../../agent/stacks/compose/environment.ts";
 import { base64, compose, containerOf, fileOf, problemsOf } from "./compose-of.ts";
 
 const LABELS = { "com.docker.stack.namespace": "s" };
@@ -90,13 +90,13 @@ test("environment overrides env_file, and empty variables come from the client",
 test.each([
   ["is not UTF-8", btoa("A=\xff"), /env_file.path is "one": the file is not valid UTF-8/],
   ["has a NUL", btoa("A=1\nB=\0"), /line 2 of the file contains a NUL/],
-  ["is larger than all may be", "A".repeat(NAMED_FILES_BYTES_MAX * 2), /exceed 2097152 bytes/],
+  ["is larger than all may be", "A".repeat(REFERENCED_FILES_BYTES_MAX * 2), /exceed 2097152 bytes/],
 ])("an env_file that %s is rejected", (_what, one, problem) => {
   expect(problemsOf(fileOf("env_file: one"), { contents: { one } })[0]).toMatch(problem);
 });
 
 test("an env_file counts towards the limit once per service", () => {
-  const one = base64(`A=${"x".repeat(NAMED_FILES_BYTES_MAX / 2)}`);
+  const one = base64(`A=${"x".repeat(REFERENCED_FILES_BYTES_MAX / 2)}`);
   const twice = "services:\n  a: {image: x, env_file: one}\n  b: {image: x, env_file: one}\n";
   expect(problemsOf(twice, { contents: { one } })[0]).toMatch(
     /services\.b\.env_file.* env_file and label_file contents exceed/,

@@ -10,7 +10,7 @@ import {
   type IptablesRules,
   iptablesChangeText,
   leafChains,
-  parseLeftovers,
+  parseExistingChains,
   renderIptables,
 } from "../../../../net/mesh/backends/iptables-rules.ts";
 import { parseIpv4 } from "../../../../core/ipv4.ts";
@@ -124,7 +124,7 @@ describe("iptables rules", () => {
       hasU32: true,
     });
     const hooks = rules.hooks.map(({ table, chain, rule }) => `${table} ${chain} ${rule}`);
-    const text = `${iptablesChangeText(parseLeftovers("", ""), rules)}${hooks.join("\n")}\n`;
+    const text = `${iptablesChangeText(parseExistingChains("", ""), rules)}${hooks.join("\n")}\n`;
     const path = join(
       import.meta.dir,
       "../golden",
@@ -190,7 +190,7 @@ describe("iptables rules", () => {
         const before = renderIptables(randomPlan(seed, 0), features);
         const after = renderIptables(randomPlan(seed, 1), features);
         const kernel: Kernel = new Map();
-        restore(kernel, iptablesChangeText(parseLeftovers("", ""), before));
+        restore(kernel, iptablesChangeText(parseExistingChains("", ""), before));
         expect(kernel).toEqual(kernelOf(before));
         restore(kernel, iptablesChangeText(before, after));
         expect(kernel).toEqual(kernelOf(after));
@@ -264,13 +264,13 @@ describe("iptables rules", () => {
     const before = renderIptables(randomPlan(3, 0), FEATURES);
     const after = renderIptables(randomPlan(4, 0), FEATURES);
     const kernel: Kernel = new Map();
-    restore(kernel, iptablesChangeText(parseLeftovers("", ""), before));
+    restore(kernel, iptablesChangeText(parseExistingChains("", ""), before));
     const saved = [...kernel]
       .map(([table, chains]) =>
         [`*${table}`, ...[...chains.keys()].map((name) => `:${name} - [0:0]`), "COMMIT"].join("\n"),
       )
       .join("\n");
-    restore(kernel, iptablesChangeText(parseLeftovers(saved, "SH-"), after));
+    restore(kernel, iptablesChangeText(parseExistingChains(saved, "SH-"), after));
     expect(kernel).toEqual(kernelOf(after));
   });
 

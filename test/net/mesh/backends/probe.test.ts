@@ -4,7 +4,7 @@ import type {
   CommandResult,
   RunCommand,
 } from "../../../../net/mesh/backends/backend.ts";
-import { chooseBackend, makeBackend, probeHost } from "../../../../net/mesh/backends/probe.ts";
+import { chooseBackend, createBackend, probeHost } from "../../../../net/mesh/backends/probe.ts";
 
 const OK: CommandResult = { code: 0, stdout: "", stderr: "" };
 const MISSING: CommandResult = { code: 127, stdout: "", stderr: "not found" };
@@ -19,7 +19,7 @@ function host(answer: (line: string) => CommandResult | undefined): RunCommand {
   };
 }
 const choose = (wanted: "auto" | BackendName, run: RunCommand) =>
-  chooseBackend(wanted, (name) => makeBackend(name, run), { hasBrNetfilter: true });
+  chooseBackend(wanted, (name) => createBackend(name, run), { hasBrNetfilter: true });
 const probe = async (run: RunCommand) => {
   const features = await probeHost(run);
   await choose("nftables", run);

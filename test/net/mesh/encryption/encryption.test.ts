@@ -208,7 +208,7 @@ async function cluster(count: number, holdMs = 0, before = 0) {
         networks: () => [{ spec: { Driver: "overlay", Options: { encrypted: "" } } }],
         nodes: () => nodesNow,
       } as unknown as Parameters<typeof planMeshKeys>[0];
-      const { kept, isNewWanted } = planMeshKeys(view, managers.nowMs);
+      const { kept, needsNewKey: isNewWanted } = planMeshKeys(view, managers.nowMs);
       managers.keys = kept;
       if (isNewWanted) {
         const ids = managers.keys.map((key) => key.id);
@@ -326,7 +326,7 @@ describe("nodes of a cluster", () => {
     expect(world.told.get(1)?.generations).toHaveLength(2);
     expect(world.sending(1, 2)).toEqual(before);
     expect(world.broken()).toEqual([]);
-    expect(world.get(1).encryption.nextRoundInMs()).toBeGreaterThan(50_000);
+    expect(world.get(1).encryption.nextReconcileInMs()).toBeGreaterThan(50_000);
   });
 
   test("remove all encryption state with the last encrypted network, and on wipe", async () => {

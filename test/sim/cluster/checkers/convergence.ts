@@ -10,7 +10,7 @@ import { isStateful } from "../../../../core/objects/stateful.ts";
 import type { Task, TaskSpec } from "../../../../core/objects/task.ts";
 import type { History } from "../history.ts";
 import type { SimHost } from "../host.ts";
-import { waitOf } from "../../../../core/placement/start-order.ts";
+import { dependencyWaitOf } from "../../../../core/placement/start-order.ts";
 import { assignmentDifferences } from "./assignments.ts";
 import { START_FIRST_LABEL } from "./slots.ts";
 import { isDead, isPlaced } from "./task-rules.ts";
@@ -85,7 +85,7 @@ function containerDifferences(history: History, members: readonly SimHost[]): st
   for (const service of history.services.values()) {
     const wanted = wantedCount(service, nodes);
     // A dependency may never become ready, and a waiting update does not replace drained or crashed tasks.
-    if (view && waitOf(view, service)) wanted.min = 0;
+    if (view && dependencyWaitOf(view, service)) wanted.min = 0;
     // With this restart policy, exited tasks are not replaced.
     if (service.spec.TaskTemplate.RestartPolicy?.Condition === "none") wanted.min = 0;
     // A paused update leaves slots on an older spec, which may be unschedulable.
