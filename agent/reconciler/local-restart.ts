@@ -197,7 +197,8 @@ export function lastRunAtMs(
   const { status, again, overAtMs, otherRunAtMs = 0 } = record;
   if (task.standby) {
     const ownMs = again ? (overAtMs ?? again.runAtMs ?? 0) : 0;
-    return latestRunAtMs([task.standby.lastRunAtMs, otherRunAtMs, ownMs], clusterMs);
+    // The managers' time always counts. Without it, every run would be overdue on a host whose clock is far behind.
+    return Math.max(task.standby.lastRunAtMs, latestRunAtMs([otherRunAtMs, ownMs], clusterMs));
   }
   if (task.hasStandby) return undefined;
   const isScheduled = task.serviceLabels[SCHEDULE_LABEL] !== undefined;

@@ -29,6 +29,7 @@ import {
   openDraft,
   type PlanDraft,
   updateService,
+  updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { hasCompleted, lastAttempts, lastRun } from "../placement/service-status.ts";
@@ -59,10 +60,21 @@ export const planScheduledRuns: Planner = (input) => {
     else if (!isLeftToItsNodes(view, service)) {
       const jobStatus = { iteration: iteration + 1, lastExecutionAtMs: nowMs };
       updateService(draft, service, { jobStatus });
+      if (replacesRuns(service.spec)) stopStandbyRuns(draft, service);
     }
   }
   return closeDraft(draft);
 };
+
+/** Removes the standby tasks that are still performing a run. standby-tasks.ts creates new ones. */
+function stopStandbyRuns(draft: PlanDraft, service: Service): void {
+  for (const task of draft.view.standbysByService(service.id)) {
+    const isReachable = draft.view.node(task.nodeId ?? "")?.status.state === "ready";
+    if (isReachable && shouldRun(task) && isStandbyRunning(task)) {
+      updateTask(draft, task, { desiredState: "remove" });
+    }
+  }
+}
 
 /** Returns the time of the next run, or undefined if the service is not a cron job. */
 export function nextRunAtMs(
@@ -76,6 +88,11 @@ export function nextRunAtMs(
     for (const task of lastRun(service, view.tasksByService(service.id))) {
       const atMs = lastRanAtMs(task);
       if (atMs <= nowMs + CLOCK_SKEW_MS_MAX) sinceMs = Math.max(sinceMs, atMs);
+    }
+    // A standby task's status has the time at which its offline run ended.
+    for (const { status } of view.standbysByService(service.id)) {
+      const isPlausible = status.startedAgain && status.atMs <= nowMs + CLOCK_SKEW_MS_MAX;
+      if (isPlausible) sinceMs = Math.max(sinceMs, status.atMs);
     }
   }
   return nextRunAfter(service.spec, sinceMs);

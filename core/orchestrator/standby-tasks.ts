@@ -84,6 +84,7 @@ function isUsable(draft: PlanDraft, service: Service, task: Task): boolean {
   const node = draft.view.node(task.nodeId ?? "");
   if (!node || nodeLevel(node) < STANDBY_TASKS_LEVEL) return false;
   if (task.specVersion !== service.specVersion || nodeFit(service, node) === "barred") return false;
+  if (node.spec.Availability === "pause") return false;
   if (!isTaskDead(task.status.state)) return true;
   const retryAtMs = waitDeadline(draft, task.updatedAtMs, RETRY_AFTER_MS);
   if (retryAtMs <= draft.nowMs) return false;

@@ -104,3 +104,7 @@ test("the task of the last run repeats it only if the job has no standby task", 
   expect(next(undefined, { task, record })?.again?.runAtMs).toBe(DUE_MS);
   expect(next([], { task: { ...task, hasStandby: true }, record })).toBeUndefined();
 });
+
+test("a standby task does not start on a host whose clock is far behind the last run", () => {
+  expect(next([], { nowMs: DUE_MS - 30 * DAY_MS })).toBeUndefined();
+});

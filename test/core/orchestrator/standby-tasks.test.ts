@@ -119,6 +119,13 @@ describe("standby tasks", () => {
     expect(job.holders()).toEqual(["n1", "n3", "n4"]);
   });
 
+  test("leave a paused node", () => {
+    const job = hourly();
+    setAvailability(job.cluster, "n1", "pause", START_MS);
+    job.settle(START_MS);
+    expect(job.holders()).toEqual(["n2", "n3", "n4"]);
+  });
+
   test("are replaced by an update, but finish a run first", () => {
     const job = hourly();
     const imageOn = (nodeId: string) => job.standbyOn(nodeId).spec.ContainerSpec.Image;
@@ -199,6 +206,24 @@ describe("the leader", () => {
     job.report("n1", { container: { id: "c", pid: 7, exitCode: 0 } }, START_MS);
     job.settle(FIRST_MS);
     expect(job.iteration()).toBe(0);
+  });
+
+  test("does not catch up on a time that fell within a standby task's run", () => {
+    const job = hourly();
+    const endMs = FIRST_MS + 1.5 * HOUR_MS;
+    job.report("n1", { ...ranAt(FIRST_MS), atMs: endMs }, endMs);
+    job.settle(endMs, 60_000);
+    expect(job.iteration()).toBe(0);
+    job.settle(FIRST_MS + 2 * HOUR_MS);
+    expect(job.iteration()).toBe(1);
+  });
+
+  test("stops a standby task's run when the next run replaces it", () => {
+    const job = hourly({ labels: { "shoal.schedule.overlap": "replace" } });
+    const { id } = job.standbyOn("n1");
+    job.report("n1", { container: { id: "c", pid: 7, exitCode: 0 } }, START_MS);
+    job.settle(FIRST_MS);
+    expect([job.iteration(), job.view.task(id)]).toEqual([1, undefined]);
   });
 
   test("waits for reports after its election, but only with a run that was due before it", () => {
