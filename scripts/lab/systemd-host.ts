@@ -152,6 +152,9 @@ export function makeSystemdHost(
     boot: async () => {
       if (!existsSync(dir)) prepareDisk(dir, name, lab.hostCount, options.engineConfig);
       if (!existsSync(namespacePath(lab.name, name))) await remakeHost(lab.name, index, address);
+      // A real host keeps its MAC address. Other hosts could not reach a new one until their ARP entries expire.
+      const mac = `02:00:00:00:77:${index.toString(16).padStart(2, "0")}`;
+      await run(["ip", "-n", `${lab.name}-${name}`, "link", "set", "eth0", "address", mac]);
       const group = await makeControlGroup(groupName);
       const nspawn = await launch({
         command: [

@@ -10,6 +10,7 @@ import {
   createWebService,
   databaseLog,
   formSystemdSwarm,
+  type TaskRow,
   tasksOf,
   untilNodesReady,
   untilRunning,
@@ -34,7 +35,7 @@ describeSystemdLab("one manager and one worker", { hosts: 2, agents: true }, (la
   const h2 = () => lab().host(2);
   /** Services on h1 that must come back after each interruption, however often it happens. */
   const RETURNING = ["any", "on-failure", "job", "db"];
-  const returningTasks = (former: Awaited<ReturnType<typeof untilRunning>> = []) =>
+  const returningTasks = (former: TaskRow[] = []) =>
     Promise.all(RETURNING.map((name) => untilRunning(h1(), name, 1, former))).then((rows) =>
       rows.flat(),
     );
@@ -127,6 +128,8 @@ describeSystemdLab("one manager and one worker", { hosts: 2, agents: true }, (la
         for (const name of ["db2", "stay", "picky"]) await untilRunning(h1(), name, 1);
       });
 
+      const idsOf = (tasks: TaskRow[]) => tasks.map(({ id }) => id).sort();
+      const before = [await tasksOf(h1(), "db2"), await tasksOf(h1(), "stay")].map(idsOf);
       const shutdownMs = await h2().shutDown();
       expect(shutdownMs).toBeGreaterThan(WAIT_MS + GRACE_MS);
       expect(shutdownMs).toBeLessThan(WAIT_MS + GRACE_MS + scaledForLoad(15_000));
@@ -138,8 +141,7 @@ describeSystemdLab("one manager and one worker", { hosts: 2, agents: true }, (la
       expect(await h1().docker("node", "inspect", "-f", "{{.Status.Message}}", "h2")).toBe(
         "its host was shut down",
       );
-      expect(await tasksOf(h1(), "db2")).toMatchObject([{ node: "h2" }]);
-      expect(await tasksOf(h1(), "stay")).toMatchObject([{ node: "h2" }]);
+      expect([await tasksOf(h1(), "db2"), await tasksOf(h1(), "stay")].map(idsOf)).toEqual(before);
       const why = await h1().tryRun(["shoal", "why", "db2"]);
       expect(why.stdout).toContain("docker node update --availability drain h2");
       await h1().docker("node", "update", "--availability", "drain", "h2");
