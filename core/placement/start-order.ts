@@ -60,7 +60,7 @@ function hasCurrentSpec(view: ClusterView, service: Service, task: Task): boolea
   return !isTaskDirty(view, service, task);
 }
 
-type UnmetCondition = Pick<Wait, "message"> & { isHopeless?: boolean };
+type UnmetCondition = Pick<Wait, "message"> & { needsUserAction?: boolean };
 
 function missingDependency(
   { serviceName }: Dependency,
@@ -120,7 +120,7 @@ function unmetJobCondition(view: ClusterView, job: Service): UnmetCondition | un
   const detail = `${taskName(failed)} has failed: ${err || message || failed.status.state}`;
   return {
     message: `waits for ${name} to complete, and ${detail}: fix the job, and run it again (docker service update --force ${name})`,
-    isHopeless: true,
+    needsUserAction: true,
   };
 }
 

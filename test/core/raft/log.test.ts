@@ -116,7 +116,7 @@ describe("configurations in the log", () => {
   test("survive compaction and are replaced by a snapshot's", () => {
     const log = logOf(1);
     appendEntries(log, [configurationEntry(2, 1, "a"), ...entriesOf(3, [1, 1])]);
-    Object.assign(log, { commitIndex: 4, handedIndex: 4, appliedIndex: 4, persistedIndex: 4 });
+    Object.assign(log, { commitIndex: 4, applyingIndex: 4, appliedIndex: 4, persistedIndex: 4 });
     compactLog(log, 3);
     expect([log.base.index, log.base.term, lastIndex(log)]).toEqual([3, 1, 4]);
     expect(namesAt(log, 4)).toEqual(["a"]);
