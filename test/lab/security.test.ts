@@ -174,6 +174,11 @@ describeLab("autolock", { hosts: 3, agents: true }, (made) => {
     expect(await stateOn(2)).toBe("locked");
     expect(await unlock(2, key)).toMatchObject({ code: 0 });
     expect(await stateOn(2)).toBe("active");
+    // Until it hears from the leader, a manager answers reads from its own copy, which lacks the last update.
+    await waitFor("host 2 to catch up", async () => {
+      const format = "{{.Spec.Labels.a}}";
+      return (await lab.host(2).docker("service", "inspect", "-f", format, "web")) === "b";
+    });
     await lab.host(2).docker("service", "update", "--detach", "--label-add", "c=d", "web");
     await waitFor("host 2 to be ready", async () => (await stateOf(2)) === "ready");
     expect((await unlock(2, key)).stderr).toContain("swarm is not locked");
