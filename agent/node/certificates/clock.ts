@@ -325,5 +325,5 @@ function createProver(time: ReturnType<typeof createTimeEstimate>, log: Logger) 
 /** Returns a message for logs and `docker info` that says how far off the host's clock is. */
 export function describeClock({ aheadMs, isGuess }: ClockError): string {
   const reference = isGuess ? "the last time recorded on it" : "the cluster's time";
-  return `This host's clock is ${describeClockSkew(aheadMs) ?? "a little off"}, compared with ${reference}: set it, and persist it synchronized (NTP)`;
+  return `This host's clock is ${describeClockSkew(aheadMs) ?? "a little off"}, compared with ${reference}: set it, and keep it synchronized (NTP)`;
 }

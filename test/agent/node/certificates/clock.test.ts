@@ -7,6 +7,7 @@ import { createLogger } from "../../../../agent/host/logger.ts";
 import {
   type ClockDeps,
   createNodeClock,
+  describeClock,
   type NodeClock,
 } from "../../../../agent/node/certificates/clock.ts";
 import { agreedAheadMs, describeClockSkew } from "../../../../core/objects/node-clock.ts";
@@ -282,6 +283,12 @@ test("agreedAheadMs() follows the majority, or else the manager's own clock", ()
   expect(agreedAheadMs(0, [DAY_MS, DAY_MS + 1])).toBe(DAY_MS);
   expect(agreedAheadMs(1, [0, DAY_MS])).toBe(1);
   expect(agreedAheadMs(0, [DAY_MS, -DAY_MS])).toBe(0);
+});
+
+test("describeClock() says how far off the clock is, and what to do", () => {
+  expect(describeClock({ aheadMs: DAY_MS, isGuess: false })).toBe(
+    "This host's clock is 1 day ahead, compared with the cluster's time: set it, and keep it synchronized (NTP)",
+  );
 });
 
 test("describeClockSkew() gives the largest unit", () => {
