@@ -14,14 +14,13 @@ import { isInBlock, parseIpv4, parseIpv4Block } from "../../core/ipv4.ts";
 import type { NetFinding, NetNodeReport } from "../../net/rpc/methods.ts";
 import { nodeName } from "../specs/request/lookup.ts";
 import { partitionedNetworks } from "../specs/validate/partitioned-networks.ts";
-import { error, ok, warning } from "./report.ts";
+import { error, listNames, ok, warning } from "./report.ts";
 
 const POOL_WARNING = 0.8;
 const CLOCK_WARNING_MS = 500;
 const CLOCK_ERROR_MS = 5_000;
 /** For this long after an update, a service without ready tasks is a warning instead of an error. */
 const STARTING_MS = 60_000;
-const NAMES_MAX = 5;
 
 /** Reports networks that are running out of IP addresses. */
 export function checkPools(view: ClusterView): NetFinding[] {
@@ -253,10 +252,4 @@ export function unresponsiveNodeFinding(
 
 function pluralize(count: number, word: string): string {
   return `${count} ${word}${count === 1 ? "" : "s"}`;
-}
-
-function listNames(names: readonly string[]): string {
-  const more = names.length - NAMES_MAX;
-  const shown = names.slice(0, NAMES_MAX).join(", ");
-  return more > 0 ? `${shown} and ${more} more` : shown;
 }

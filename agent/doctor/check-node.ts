@@ -17,13 +17,11 @@ import { checkEngineRules } from "./engine-rules.ts";
 import { isReached, type NodeFacts, type PeerFact, type TcpOutcome } from "./facts.ts";
 import { checkFirewalld } from "./firewalld.ts";
 import { checkPolicyRouting } from "./policy-routing.ts";
-import { error, ok, warning } from "./report.ts";
+import { error, listNames, ok, warning } from "./report.ts";
 import { PINGS_MAX } from "./targets.ts";
 
 const CONNTRACK_WARNING = 0.8;
 const CONNTRACK_ERROR = 0.95;
-/** The maximum number of names listed in one finding. */
-const NAMES_MAX = 5;
 
 export function checkNode(facts: NodeFacts): NetFinding[] {
   return [
@@ -651,12 +649,6 @@ function describePortOutcome(outcome: TcpOutcome): string {
   return outcome.type === "refused"
     ? "refuses connections"
     : `is unreachable (${describeOutcome(outcome)})`;
-}
-
-function listNames(names: readonly string[]): string {
-  const more = names.length - NAMES_MAX;
-  const shown = names.slice(0, NAMES_MAX).join(", ");
-  return more > 0 ? `${shown} and ${more} more` : shown;
 }
 
 function skippedSuffix(count: number): string {

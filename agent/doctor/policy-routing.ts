@@ -21,11 +21,10 @@ import {
 } from "../../net/mesh/plan/names.ts";
 import type { NetFinding } from "../../net/rpc/methods.ts";
 import type { NodeFacts, PolicyRoutingFact } from "./facts.ts";
-import { error, ok, warning } from "./report.ts";
+import { error, listNames, ok, warning } from "./report.ts";
 
 const TABLES_MAX = 8;
 const NETWORKS_MAX = 8;
-const NAMES_MAX = 5;
 /** Stands for an external client in a route lookup. No packet is sent to it. */
 const CLIENT_ADDRESS = "192.0.2.1";
 
@@ -34,17 +33,22 @@ const routesSchema = z.array(
   z.object({ dst: z.string(), dev: z.string().optional(), table: z.string().optional() }),
 );
 
+function parse<T>(schema: z.ZodType<T[]>, json: string): T[] {
+  return schema.safeParse(JSON.parse(json)).data ?? [];
+}
+
 /** Reads the routes of other software that compete with the overlay. Returns undefined without such rules. */
 export async function readPolicyRouting(
   run: RunCommand,
   table: MeshTable,
 ): Promise<PolicyRoutingFact | undefined> {
-  const ip = async <T>(schema: z.ZodType<T[]>, ...words: string[]) => {
+  const ip = async (...words: string[]) => {
     const { code, stdout } = await run(["ip", "-j", "-4", ...words]);
-    if (code !== 0 || !stdout.startsWith("[")) return [];
-    return schema.safeParse(JSON.parse(stdout)).data ?? [];
+    return code === 0 && stdout.startsWith("[") ? stdout : "[]";
   };
-  const rules = (await ip(rulesSchema, "rule", "show")).flatMap(({ priority, table: name }) =>
+  const ipRoute = async (...words: string[]) => parse(routesSchema, await ip("route", ...words));
+  const listing = await ip("rule", "show");
+  const rules = parse(rulesSchema, listing).flatMap(({ priority, table: name }) =>
     priority < RULE_FIRST_PRIORITY && name !== undefined && name !== "local"
       ? [{ priority, name }]
       : [],
@@ -55,8 +59,7 @@ export async function readPolicyRouting(
   const peer = [...table.peers.values()].find(
     (node) => node.nodeId !== table.settings?.nodeId && isMarked(node),
   );
-  const listing = await run(["ip", "-j", "-4", "rule", "show"]);
-  const rejects = listing.code === 0 ? parseRejectRules(listing.stdout) : [];
+  const rejects = parseRejectRules(listing);
   const rejectsOf = (block: string) =>
     rejects.filter(({ to }) => to === undefined || blocksOverlap("ipv4", to, block));
   const lookups = peer
@@ -74,10 +77,7 @@ export async function readPolicyRouting(
       ]
     : [];
   // A reject rule can prevent the bypass for some networks only, so look up an address in each affected network.
-  const routes =
-    rejects.length > 0
-      ? await ip(routesSchema, "route", "show", "proto", String(ROUTE_PROTOCOL))
-      : [];
+  const routes = rejects.length > 0 ? await ipRoute("show", "proto", String(ROUTE_PROTOCOL)) : [];
   const affected = routes.filter(({ dst }) => rejectsOf(dst).length > 0);
   const networkLookups = [...table.networks.values()].flatMap(({ subnet, spec }) => {
     const address = subnet && affected.find(({ dst }) => blocksOverlap("ipv4", dst, subnet))?.dst;
@@ -88,7 +88,7 @@ export async function readPolicyRouting(
     ...lookups,
     ...networkLookups.slice(0, NETWORKS_MAX),
   ]) {
-    const [route] = await ip(routesSchema, "route", "get", ...words);
+    const [route] = await ipRoute("get", ...words);
     const rule = rules.find(({ name }) => name === (route?.table ?? "main"));
     if (route?.dev === undefined || isMeshDevice(route.dev) || !rule) continue;
     const barrier = barriers.findLast(({ priority }) => priority >= rule.priority - 1);
@@ -103,7 +103,7 @@ export async function readPolicyRouting(
 
   const names = new Set(rules.map(({ name }) => name).filter((name) => name !== "main"));
   for (const name of [...names].slice(0, TABLES_MAX)) {
-    for (const { dst, dev } of await ip(routesSchema, "route", "show", "table", name)) {
+    for (const { dst, dev } of await ipRoute("show", "table", name)) {
       // Default routes, and the two halves that VPNs use in their place, do not claim a particular subnet.
       if (dev === undefined || dst === "default" || dst.endsWith("/1")) continue;
       const route = dst.includes("/") ? dst : `${dst}/32`;
@@ -132,15 +132,14 @@ export function checkPolicyRouting({ policyRouting }: NodeFacts): NetFinding[] {
             : "the agent moves its own rules ahead within 5 s; if it does not, see this node's mesh check",
       ),
     ),
-    ...policyRouting.overlaps.map(({ route, device, table, networks }) => {
-      const more = networks.length > NAMES_MAX ? ` and ${networks.length - NAMES_MAX} more` : "";
-      return warning(
+    ...policyRouting.overlaps.map(({ route, device, table, networks }) =>
+      warning(
         "routing",
         route,
-        `the route to ${route} through ${device} (table ${table}) overlaps the overlay networks ${networks.slice(0, NAMES_MAX).join(", ")}${more}; this host cannot reach addresses in those subnets through ${device} while it runs a container on the network`,
+        `the route to ${route} through ${device} (table ${table}) overlaps the overlay networks ${listNames(networks)}; this host cannot reach addresses in those subnets through ${device} while it runs a container on the network`,
         `no action is needed unless hosts behind ${device} use those subnets; if they do, recreate the networks with a --subnet outside ${route}`,
-      );
-    }),
+      ),
+    ),
   ];
   return findings.length > 0
     ? findings

@@ -4,6 +4,15 @@ import { FINDINGS_MAX } from "../../net/rpc/schemas.ts";
 import { plainLine } from "../host/plain-text.ts";
 
 const TEXT_CHARACTERS_MAX = 600;
+/** The maximum number of names listed in one finding. */
+const NAMES_MAX = 5;
+
+/** Joins names for a finding, and only counts those beyond NAMES_MAX. */
+export function listNames(names: readonly string[]): string {
+  const more = names.length - NAMES_MAX;
+  const shown = names.slice(0, NAMES_MAX).join(", ");
+  return more > 0 ? `${shown} and ${more} more` : shown;
+}
 
 /** Returns a passing finding that covers `count` targets. */
 export function ok(check: string, about: string, seen: string, count = 1): NetFinding {
