@@ -12,7 +12,7 @@ import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { managedNetworkIds } from "./container-spec.ts";
 import { conflictsWithNetwork } from "./networks.ts";
 import type { Observed } from "./observed.ts";
-import { isTurnOf, type PeerJobs } from "./standby-runs.ts";
+import { isTurnOf, jobReports, type PeerJobs } from "./standby-runs.ts";
 import { heldUntilMs, type RemoteTask } from "./start-order.ts";
 import {
   type Attempt,
@@ -59,6 +59,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
   const { tasks, records, observed, busyTaskIds } = input;
   const ids = new Set([...tasks.keys(), ...records.keys(), ...observed.containers.keys()]);
   const present = new Set([...observed.networks.values()].map(({ name }) => name));
+  const ownJobs = input.aloneFromMs === undefined ? undefined : jobReports(input);
   const plan: ReconcilerPlan = { steps: [] };
   for (const id of [...ids].sort()) {
     if (busyTaskIds.has(id)) continue;
@@ -77,10 +78,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       aloneFromMs: input.aloneFromMs,
       stopAtMs,
       hostShutdown: input.hostShutdown,
-      isStandbyTurn:
-        task &&
-        input.aloneFromMs !== undefined &&
-        isTurnOf(task, input, input.peerJobs ?? new Map()),
+      isStandbyTurn: task && ownJobs && isTurnOf(task, ownJobs, input.peerJobs ?? new Map()),
       heldUntilMs: task && heldAfterBoot(task, input),
     });
     // Delay the start while another container of the same stateful slot is running. No timer is needed, because that

@@ -59,10 +59,13 @@ export function standbyPeers(tasks: LocalJobs["tasks"]): NodeId[] {
   return [...new Set([...tasks.values()].flatMap(({ standby }) => standby?.nodeIds ?? []))];
 }
 
-/** Returns true if this standby task, rather than one on another node, should perform its cron job's next run. */
-export function isTurnOf(task: AssignedTask, local: LocalJobs, peers: PeerJobs): boolean {
+/**
+ * Returns true if this standby task, rather than one on another node, should perform its cron job's next run. `own` is
+ * the result of `jobReports`.
+ */
+export function isTurnOf(task: AssignedTask, own: JobReport[], peers: PeerJobs): boolean {
   if (!task.standby?.nodeIds.every((nodeId) => peers.has(nodeId))) return false;
-  return reportsOfSlot(task, jobReports(local), peers).every(
+  return reportsOfSlot(task, own, peers).every(
     ({ isActive, rank = task.id }) => !isActive && rank >= task.id,
   );
 }
@@ -76,10 +79,11 @@ export function storeOtherRuns(
 ): void {
   const { tasks, records, nowMs, aheadMs = 0 } = local;
   const clusterMs = nowMs - aheadMs;
+  const own = jobReports({ ...local, records: records.all });
   for (const task of tasks.values()) {
     const record = task.standby && records.all.get(task.id);
     if (!record) continue;
-    const reports = reportsOfSlot(task, jobReports({ ...local, records: records.all }), peers);
+    const reports = reportsOfSlot(task, own, peers);
     const otherRunAtMs = latestRunAtMs(
       reports.map((report) => report.lastRunAtMs),
       clusterMs,

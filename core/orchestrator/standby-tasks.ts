@@ -23,7 +23,7 @@ import {
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
-import { compareTasks, shouldRun } from "../placement/slot.ts";
+import { compareTasks, newTaskFields, shouldRun } from "../placement/slot.ts";
 import { clusterLevel, nodeLevel, STANDBY_TASKS_LEVEL } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -127,7 +127,13 @@ function planSlot(
     .nodes()
     .filter((node) => !holders.has(node.id) && nodeLevel(node) >= STANDBY_TASKS_LEVEL)
     .filter((node) => nodeFit(service, node) === "open");
-  const template = standbyTemplate(view, service, slot, draft.nowMs);
+  const template = {
+    ...newTaskFields(draft, service),
+    slot,
+    jobIteration: 0,
+    isStandby: true,
+    desiredState: "ready",
+  } as const;
   for (const node of leastLoadedFirst(view, candidates)) {
     if (missing === 0) return;
     if (!hasRoom({ ...template, id: "", version: 0, createdAtMs: 0, updatedAtMs: 0 }, node))
@@ -141,24 +147,4 @@ function planSlot(
 function leastLoadedFirst(view: ClusterView, nodes: readonly NodeObject[]): NodeObject[] {
   const loadOf = ({ id }: NodeObject) => view.tasksByNode(id).length;
   return nodes.toSorted((a, b) => loadOf(a) - loadOf(b));
-}
-
-function standbyTemplate(view: ClusterView, service: Service, slot: number, nowMs: number) {
-  const { Name, Labels = {}, TaskTemplate } = service.spec;
-  const logDriver = TaskTemplate.LogDriver
-    ? undefined
-    : view.cluster()?.spec.TaskDefaults.LogDriver;
-  return {
-    serviceId: service.id,
-    serviceName: Name,
-    serviceLabels: Labels,
-    slot,
-    spec: TaskTemplate,
-    specVersion: service.specVersion,
-    jobIteration: 0,
-    isStandby: true,
-    ...(logDriver ? { logDriver } : {}),
-    desiredState: "ready",
-    status: { state: "new", atMs: nowMs, message: "created" },
-  } as const;
 }

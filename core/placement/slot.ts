@@ -171,8 +171,7 @@ export function createTask(
     pinnedTo?: NodeId | undefined;
   },
 ): void {
-  const { service, slot, beside = [], startAfterMs, replaces, movedFrom } = options;
-  const { pinnedTo } = options;
+  const { service, slot, beside = [], startAfterMs, replaces, movedFrom, pinnedTo } = options;
   const { view, nowMs } = draft;
   const isDelayed = startAfterMs !== undefined && startAfterMs > nowMs;
   const isBlocked = [...slot.tasks, ...slot.removedTasks].some(
@@ -181,28 +180,20 @@ export function createTask(
   const orderMs = 1 + Math.max(0, ...[...slot.tasks, ...slot.removedTasks].map(orderMsOf));
   const recentFailures = failuresIn(slot, service, nowMs);
   const portsSeenBefore = portsSeenIn(slot.tasks.at(-1) ?? view.tasksByService(service.id).at(-1));
-  const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
-  const usesClusterLogDriver = logDriver !== undefined && !service.spec.TaskTemplate.LogDriver;
   const job = service.jobStatus ? { jobIteration: service.jobStatus.iteration } : {};
   draft.actions.push({
     type: "create",
     table: "task",
     object: {
       id: newId(draft.random),
-      serviceId: service.id,
-      serviceName: service.spec.Name,
-      serviceLabels: service.spec.Labels ?? {},
+      ...newTaskFields(draft, service),
       slot: slot.number,
       ...(slot.nodeId === undefined ? {} : { nodeId: slot.nodeId }),
       ...(pinnedTo === undefined ? {} : { nodeId: pinnedTo, isPinned: true as const }),
-      spec: service.spec.TaskTemplate,
-      specVersion: service.specVersion,
       ...job,
-      ...(usesClusterLogDriver ? { logDriver } : {}),
       ...(recentFailures.length > 0 ? { recentFailures } : {}),
       ...(portsSeenBefore.length > 0 ? { portsSeenBefore } : {}),
       desiredState: isDelayed || isBlocked ? "ready" : runningState(job),
-      status: { state: "new", atMs: nowMs, message: "created" },
       ...(orderMs > nowMs ? { orderMs } : {}),
       ...(isDelayed ? { startAfterMs } : {}),
       ...(replaces ? { replaces: replaces.id } : {}),
@@ -210,6 +201,22 @@ export function createTask(
     },
   });
   if (isDelayed) wakeAt(draft, startAfterMs);
+}
+
+/** Returns the fields that are the same in all new tasks of a service. */
+export function newTaskFields({ view, nowMs }: PlanDraft, service: Service) {
+  const { Name, Labels, TaskTemplate } = service.spec;
+  const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
+  const usesClusterLogDriver = logDriver !== undefined && !TaskTemplate.LogDriver;
+  return {
+    serviceId: service.id,
+    serviceName: Name,
+    serviceLabels: Labels ?? {},
+    spec: TaskTemplate,
+    specVersion: service.specVersion,
+    ...(usesClusterLogDriver ? { logDriver } : {}),
+    status: { state: "new", atMs: nowMs, message: "created" },
+  } as const;
 }
 
 /**
