@@ -5,6 +5,7 @@
  */
 import { ClusterError, hasReason, reasonDetails } from "../../core/errors.ts";
 import type { LayerSource, RegistryPause } from "../../net/rpc/methods.ts";
+import { createRecent } from "../host/recent.ts";
 import { RATE_LIMIT_PREFIX } from "../reconciler/pull-progress.ts";
 import { decodeRegistryAuth } from "../reconciler/registry-auth.ts";
 import { type Registry, RateLimitResponse } from "./registry.ts";
@@ -13,7 +14,8 @@ import { type Registry, RateLimitResponse } from "./registry.ts";
 const RETRY_AFTER_MS = { min: 1_000, max: 3_600_000 };
 /** The range of the pause after a response without Retry-After. */
 const BACKOFF_MS = { min: 15_000, max: 900_000 };
-const QUOTAS_MAX = 1_000;
+/** At least this many quotas are remembered, and at most twice as many. */
+const QUOTAS_KEPT = 500;
 
 export type RateLimits = {
   /** Records `pause`, if given, and returns the pause that is in effect for the quota. */
@@ -35,7 +37,7 @@ export function createRateLimits(deps: {
   monotonicMs?: () => number;
 }): RateLimits {
   const { monotonicMs = () => performance.now() } = deps;
-  const entries = new Map<string, Entry>();
+  const entries = createRecent<Entry>(QUOTAS_KEPT);
 
   const pauseOf = (quota: string): RegistryPause | undefined => {
     const entry = entries.get(quota);
@@ -50,10 +52,6 @@ export function createRateLimits(deps: {
     const restMs = Math.min(pause?.restMs ?? 0, RETRY_AFTER_MS.max);
     if (pause && restMs > (pauseOf(quota)?.restMs ?? 0)) {
       const sinceMs = limitedSinceMs(quota);
-      // Delete before setting, so that the first key is the one that was limited longest ago.
-      entries.delete(quota);
-      const [oldest] = entries.keys();
-      if (oldest !== undefined && entries.size >= QUOTAS_MAX) entries.delete(oldest);
       entries.set(quota, { message: pause.message, untilMs: monotonicMs() + restMs, sinceMs });
     }
     return pauseOf(quota);

@@ -9,16 +9,19 @@ import type { Filter } from "../placement/filters.ts";
  * rejected the task's pinned node.
  */
 export function explainPinnedNode(task: Task, pinnedNode: NodeObject, failed: Filter): string {
-  const name = pinnedNode.description?.Hostname || pinnedNode.id;
   const { serviceName, slot } = task;
   const move = `move the slot to another node (${moveCommand(serviceName, slot)})`;
-  return `slot ${slot} is pinned to node ${name}, which ${describeProblem(task, pinnedNode, failed)}, or ${move}`;
+  return `slot ${slot} is pinned to node ${nameOf(pinnedNode)}, which ${describeProblem(task, pinnedNode, failed)}, or ${move}`;
 }
 
 /** Like `explainPinnedNode`, for a task that must return to the node on which a shutdown stopped its predecessor. */
 export function explainReturnNode(task: Task, node: NodeObject, failed: Filter): string {
-  const name = node.description?.Hostname || node.id;
-  return `waiting for its previous node ${name}, which ${describeProblem(task, node, failed)}, or drain that node to move the task without its data`;
+  return `waiting for its previous node ${nameOf(node)}, which ${describeProblem(task, node, failed)}, or drain that node to move the task without its data`;
+}
+
+/** Returns the node's name for the scheduler's messages. */
+export function nameOf(node: NodeObject): string {
+  return node.description?.Hostname || node.id;
 }
 
 /** Returns the command that moves a slot to another node. */

@@ -22,7 +22,7 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
-import { moveCommand } from "./home.ts";
+import { moveCommand, nameOf } from "./home.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import {
   capacityOf,
@@ -344,10 +344,6 @@ function holderOf({ view, info, task }: Situation, port: string): string {
         hostPortsOf(other).includes(port),
     );
   return holder ? taskName(holder) : "another task";
-}
-
-function nameOf(node: NodeObject): string {
-  return node.description?.Hostname || node.id;
 }
 
 function kindName(kind: string): string {

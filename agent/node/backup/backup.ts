@@ -16,6 +16,7 @@ import { createCipheriv, createDecipheriv, createHash, randomBytes, scryptSync }
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { FORMAT_MARKERS } from "../../../core/frozen.ts";
+import { parseJson } from "../../../core/parse-json.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { decodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { openUnlockKey } from "../../sealing/cluster-secrets.ts";
@@ -219,15 +220,6 @@ function lineAt(data: Uint8Array, from: number): [text: string | undefined, next
   const end = data.subarray(from, from + HEADER_BYTES_MAX).indexOf(0x0a);
   if (end === -1) return [undefined, from];
   return [new TextDecoder().decode(data.subarray(from, from + end)), from + end + 1];
-}
-
-function parseJson(text: string | undefined): unknown {
-  try {
-    return JSON.parse(text ?? "");
-  } catch (error) {
-    if (!(error instanceof SyntaxError)) throw error;
-    return undefined;
-  }
 }
 
 function decrypt(
