@@ -5,8 +5,8 @@ export function backOffMs(failures: number, minMs: number, maxMs: number): numbe
 }
 
 /**
- * Adds jitter: returns 50% to 100% of `fullMs`, so that clients do not retry in lockstep. `randomFraction` is in [0,
- * 1).
+ * Adds jitter: returns 50% to 100% of `fullMs`, so that clients do not retry in lockstep.
+ * `randomFraction` is in [0, 1).
  */
 export function withJitterMs(fullMs: number, randomFraction: number): number {
   return fullMs * (0.5 + randomFraction / 2);

@@ -21,8 +21,8 @@ import type { Manager } from "./manager.ts";
  */
 export const DIRECT_MIN = 64;
 /**
- * Followers stop relaying node sessions when the cluster shrinks to this many nodes. The value is well below
- * DIRECT_MIN, where relaying starts, to prevent flapping.
+ * When the cluster shrinks to this many nodes, new connections go directly to the leader again instead of through other
+ * managers. The value is well below DIRECT_MIN, so that adding and removing a few nodes does not switch back and forth.
  */
 const RELAY_OFF_NODE_COUNT = 48;
 /** Interval between checks of the cluster size. */

@@ -26,8 +26,8 @@ const PENDING_ADDRESSES_MAX = 4_096;
 
 export type StaleFlows = {
   /**
-   * Deletes the conntrack entries of task addresses that no longer exist. Each item has the form `<address>@<node
-   * ID>@<task ID>`.
+   * Deletes the conntrack entries of task addresses that no longer exist. Each item has the form
+   * `<address>@<node ID>@<task ID>`.
    */
   attachmentsRemoved(entries: readonly string[]): void;
   /**

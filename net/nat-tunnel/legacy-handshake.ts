@@ -41,8 +41,8 @@ import {
 } from "./sessions.ts";
 
 /**
- * Limits on the `hello` handshake messages verified per second, in total and per peer. Verifying a signature costs 1.5
- * ms of CPU.
+ * Limits on the `hello` handshake messages verified per second, in total and per peer. Verifying a signature costs
+ * 1.5 ms of CPU.
  */
 const HELLOS_PER_SECOND = 100;
 const HELLOS_PER_PEER = 5;
