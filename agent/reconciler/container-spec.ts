@@ -44,7 +44,7 @@ import {
   expandVariable,
   taskTemplateContext,
   type TemplateContext,
-} from "../specs/template.ts";
+} from "../../core/objects/template.ts";
 
 /** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;

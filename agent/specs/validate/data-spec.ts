@@ -8,7 +8,7 @@ import { findConfig, findSecret } from "../request/lookup.ts";
 import { controlError } from "../request/problem.ts";
 import { type Json, renderConfig, renderSecret } from "../render/render.ts";
 import type { ParsedDataSpec } from "../request/spec-schema.ts";
-import { checkPayloadTemplate } from "../template.ts";
+import { checkPayloadTemplate } from "../../../core/objects/template.ts";
 
 /** The differences between secrets and configs, which otherwise share their code. */
 export type DataKind = {

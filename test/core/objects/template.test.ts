@@ -3,7 +3,7 @@ import {
   expandTemplate,
   expandVariable,
   taskTemplateContext,
-} from "../../../agent/specs/template.ts";
+} from "../../../core/objects/template.ts";
 import { aSettings, aTask } from "../reconciler/wanted.ts";
 
 const node = { ...aSettings(), architecture: "x86_64", os: "linux" };

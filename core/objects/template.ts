@@ -1,5 +1,5 @@
 /**
- * Expands Go templates (agent/go-template), such as `{{.Service.Name}}`, in environment variables, hostnames and
+ * Expands Go templates (core/go-template), such as `{{.Service.Name}}`, in environment variables, hostnames and
  * mounts, and in secrets and configs that have a template driver.
  *
  * An error is stored in the task's status, which every user who can list tasks can read. Errors therefore quote only
@@ -7,10 +7,9 @@
  *
  * Source: SwarmKit template/context.go, template/expand.go (option missingkey=error).
  */
-import { ClusterError } from "../../core/errors.ts";
-import type { NodeSettings } from "../../core/dispatcher/assignment.ts";
-import type { Labels } from "../../core/objects/object-meta.ts";
-import { shownSlot, type Task, taskName } from "../../core/objects/task.ts";
+import { ClusterError } from "../errors.ts";
+import type { Labels } from "./object-meta.ts";
+import { shownSlot, type Task, taskName } from "./task.ts";
 import {
   type Budget,
   createBudget,
@@ -38,7 +37,7 @@ const join = ([separator = "", ...texts]: readonly string[]) => texts.join(separ
 /** Returns the template context of a task on this node. Source: SwarmKit template/context.go NewContext. */
 export function taskTemplateContext(
   task: Task,
-  node: Pick<NodeSettings, "nodeId" | "hostname"> & { architecture: string; os: string },
+  node: { nodeId: string; hostname: string; architecture: string; os: string },
 ): TemplateContext {
   return contextOf({
     service: { id: task.serviceId, name: task.serviceName, labels: task.serviceLabels },

@@ -3,7 +3,7 @@
  *
  * Any user who can create a config can make a node execute a template, so steps, depth and output size are limited.
  */
-import { unreachable } from "../../core/assert.ts";
+import { unreachable } from "../assert.ts";
 import { formatValue } from "./format.ts";
 import { callFunction, FUNCTION_NAMES } from "./functions.ts";
 import { type Node, type Operand, parseTemplate, type Pipe, type Template } from "./parse.ts";

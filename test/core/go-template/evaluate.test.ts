@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { checkTemplate, runTemplate } from "../../../agent/go-template/evaluate.ts";
-import { TemplateError } from "../../../agent/go-template/value.ts";
+import { checkTemplate, runTemplate } from "../../../core/go-template/evaluate.ts";
+import { TemplateError } from "../../../core/go-template/value.ts";
 import golden from "./golden.json" with { type: "json" };
 
 const data = {
