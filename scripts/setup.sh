@@ -55,6 +55,8 @@ if [ "$scope" = tests ]; then
   # The reference for the Raft benchmark.
   need etcd-server etcd
   need etcd-client etcdctl
+  need rsync rsync
+  need restic restic
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
   need wireguard-tools wg-quick

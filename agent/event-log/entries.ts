@@ -147,12 +147,25 @@ export function createEntryBuilder(
         ? undefined
         : (failureEntry(change.object) ?? localRestartEntry(change.object));
     const { by } = change;
+    if (change.table === "operation") return operationEntry(change);
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
     // Log only updates that changed the service's spec. All other updates are internal bookkeeping by the managers.
     if (change.object.specVersion !== change.index) return undefined;
     return { ...specEntry(change.object), ...(by === undefined ? {} : { by }) };
   };
+}
+
+/** Logs the start and the end of an operation. An operation that has ended is never updated again. */
+function operationEntry({
+  kind,
+  object,
+}: Extract<Change, { table: "operation" }>): EventLogEntry | undefined {
+  const { id, details, title, state, message, stack = "", by, updatedAtMs: atMs } = object;
+  if (kind === "remove" || (kind === "update" && state === "running")) return undefined;
+  const text = state === "running" ? `${title}: started` : `${title}: ${state}: ${message}`;
+  const actor = kind === "create" && by !== undefined ? { by } : {};
+  return { atMs, type: "operation", id, name: details.kind, text, stack, ...actor };
 }
 
 /** Logs a change to the cluster object without details, because it contains keys and tokens. */

@@ -177,14 +177,17 @@ function addChanges(
   }
 }
 
-type EventfulChange = Exclude<Change, { table: "task" | "cluster" | "attachment" }>;
+type EventfulChange = Exclude<
+  Change,
+  { table: "task" | "cluster" | "attachment" | "volume" | "operation" }
+>;
 
 /**
  * Returns true if changes to this type of object produce events. These are the types that have events in Swarm, plus
  * stacks.
  */
 function hasEvents(change: Change): change is EventfulChange {
-  return !["task", "cluster", "attachment"].includes(change.table);
+  return !["task", "cluster", "attachment", "volume", "operation"].includes(change.table);
 }
 
 function describe(change: EventfulChange): TrackedObject {

@@ -12,6 +12,7 @@ import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { startMeshKeys } from "../manager/mesh-keys.ts";
 import { startStateCheck } from "../manager/state-check.ts";
+import { startOperationRunner } from "../operations/runner.ts";
 import { startLockController } from "../sealing/lock.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
@@ -19,6 +20,7 @@ import type { NodeHost } from "./lifecycle/node-host.ts";
 import { rebuildState } from "./lifecycle/rebuilding.ts";
 import type { ManagerServices, ManagerMethods, Member } from "./lifecycle/state.ts";
 import { managerMethods } from "./manager-methods.ts";
+import { operationDrivers } from "./operation-drivers.ts";
 
 /**
  * The timeout for fetching the hash of another manager's cluster state. It is long because that manager may first have
@@ -68,6 +70,11 @@ export function startManagerServices(
     for (const listener of taskListeners) listener();
   };
   const methods = managerMethods(life, host, member, { manager, rpc });
+  const operations = startOperationRunner({
+    manager,
+    drivers: operationDrivers(life, host, member, { manager, rpc }),
+    log: log.child({ component: "operations" }),
+  });
   return {
     methods,
     handlers: { ...check.handlers, ...forManagersOnly(methods, rpc) },
@@ -88,6 +95,7 @@ export function startManagerServices(
       check.take(output);
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
+      operations.take(output.changes);
       eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes);
       specVersions.take(output.changes);
@@ -101,7 +109,7 @@ export function startManagerServices(
     statusChanged: clusterEvents.takeStatus,
     eventLog,
     stop: async () => {
-      for (const part of [level, check, meshKeys, lockController]) part.stop();
+      for (const part of [operations, level, check, meshKeys, lockController]) part.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

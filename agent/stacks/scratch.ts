@@ -41,4 +41,6 @@ function* objectsOf(view: ClusterView): Generator<Row> {
   for (const object of view.services()) yield { table: "service", object };
   for (const object of view.attachments()) yield { table: "attachment", object };
   for (const object of view.stacks()) yield { table: "stack", object };
+  for (const object of view.volumes()) yield { table: "volume", object };
+  for (const object of view.operations()) yield { table: "operation", object };
 }

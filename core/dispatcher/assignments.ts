@@ -190,6 +190,8 @@ export function sharedKeysOf(
     case "secret":
     case "config":
     case "stack":
+    case "volume":
+    case "operation":
       return [];
     default:
       return unreachable(change.table);

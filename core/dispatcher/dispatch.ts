@@ -388,6 +388,8 @@ function touchedNodes(
       case "service":
       case "attachment":
       case "stack":
+      case "volume":
+      case "operation":
         break;
       default:
         unreachable(change);

@@ -4,6 +4,7 @@ import { planRootRotation } from "../ca/root-rotation.ts";
 import { planConstraintEnforcement } from "../orchestrator/constraint-enforcer.ts";
 import { planGlobal } from "../orchestrator/global.ts";
 import { planJobs } from "../orchestrator/jobs.ts";
+import { planOperationReaping } from "../orchestrator/operation-reaper.ts";
 import { planReaping } from "../orchestrator/reaper.ts";
 import { planReplicated } from "../orchestrator/replicated.ts";
 import { planScheduledRuns } from "../orchestrator/scheduled-runs.ts";
@@ -29,5 +30,6 @@ export const PLANNERS: readonly Planner[] = [
   planSchedule,
   planDetachment,
   planStackReaping,
+  planOperationReaping,
   planRootRotation,
 ];

@@ -18,8 +18,32 @@ const SYSTEM_PATHS = /^\/(dev|proc|sys|run|var\/run)(\/|$)|\.sock$|^\/etc\/(loca
  * Reports whether the task mounts a named volume of the `local` driver, or a writable directory of its host. Anonymous
  * volumes do not count, because every task gets new ones.
  */
-export function hasLocalData({ ContainerSpec: container }: TaskSpec): boolean {
-  const { Binds = [], VolumesFrom = [], VolumeDriver } = container.EngineOptions ?? {};
+export function hasLocalData(spec: TaskSpec): boolean {
+  const { VolumesFrom = [] } = spec.ContainerSpec.EngineOptions ?? {};
+  return VolumesFrom.length > 0 || mountsOf(spec).some(isLocalData);
+}
+
+/** A mount of a named volume of the `local` driver. `name` may contain templates. */
+export type VolumeMount = { name: string; isWritable: boolean };
+
+/** Returns the task's mounts of named volumes whose data is stored on its host. */
+export function localVolumeMounts(spec: TaskSpec): VolumeMount[] {
+  const { Mounts, EngineOptions } = spec.ContainerSpec;
+  if (!Mounts && !EngineOptions?.Binds) return [];
+  return mountsOf(spec)
+    .filter((mount) => mount.Type === "volume" && isLocalData(mount))
+    .map(({ Source = "", ReadOnly }) => ({ name: Source, isWritable: !ReadOnly }));
+}
+
+/** Returns the task's writable bind mounts of host directories, which shoal neither tracks nor moves. */
+export function dataBindPaths(spec: TaskSpec): string[] {
+  return mountsOf(spec)
+    .filter((mount) => mount.Type !== "volume" && isLocalData(mount))
+    .map(({ Source = "" }) => Source);
+}
+
+function mountsOf({ ContainerSpec: container }: TaskSpec): Mount[] {
+  const { Binds = [], VolumeDriver } = container.EngineOptions ?? {};
   const fromLabels = Binds.map((bind): Mount => {
     const [Source = "", , options = ""] = bind.split(":");
     return {
@@ -29,8 +53,7 @@ export function hasLocalData({ ContainerSpec: container }: TaskSpec): boolean {
       ...(VolumeDriver ? { VolumeOptions: { DriverConfig: { Name: VolumeDriver } } } : {}),
     };
   });
-  const mounts: Mount[] = [...(container.Mounts ?? []), ...fromLabels];
-  return VolumesFrom.length > 0 || mounts.some(isLocalData);
+  return [...(container.Mounts ?? []), ...fromLabels];
 }
 
 function isLocalData({ Type, Source = "", ReadOnly, VolumeOptions }: Mount): boolean {

@@ -34,9 +34,15 @@ export type TemplateContext = {
 
 const join = ([separator = "", ...texts]: readonly string[]) => texts.join(separator);
 
+/** The fields of a task that templates can read. */
+export type TemplateTask = Pick<
+  Task,
+  "id" | "serviceId" | "serviceName" | "serviceLabels" | "slot" | "nodeId" | "jobIteration"
+>;
+
 /** Returns the template context of a task on this node. Source: SwarmKit template/context.go NewContext. */
 export function taskTemplateContext(
-  task: Task,
+  task: TemplateTask,
   node: { nodeId: string; hostname: string; architecture: string; os: string },
 ): TemplateContext {
   return contextOf({

@@ -12,6 +12,8 @@ import type { Config, Secret } from "../objects/secret.ts";
 import type { Service } from "../objects/service.ts";
 import type { Stack } from "../objects/stack.ts";
 import type { Task, TaskStatus } from "../objects/task.ts";
+import type { Operation } from "../objects/operation.ts";
+import type { Volume } from "../objects/volume.ts";
 
 export type Tables = {
   cluster: Cluster;
@@ -23,6 +25,8 @@ export type Tables = {
   config: Config;
   attachment: Attachment;
   stack: Stack;
+  volume: Volume;
+  operation: Operation;
 };
 export type TableName = keyof Tables;
 

@@ -67,6 +67,8 @@ const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
   config: ["spec"],
   attachment: ["nodeId", "networkId", "address", "name", "aliases"],
   stack: ["spec", "revisions"],
+  volume: ["nodeId", "name", "hostname", "users"],
+  operation: ["details", "title", "state", "message", "locks", "fenced"],
 };
 const METADATA_FIELDS: ReadonlySet<string> = new Set([
   "id",

@@ -35,6 +35,11 @@ export function nameClaim(table: TableName, name: string): string {
   return `name/${table}/${name.toLowerCase()}`;
 }
 
+/** Returns the claim that all copies of a volume share, by which the store finds them. */
+export function volumeNameClaim(name: string): string {
+  return `volume-name/${name}`;
+}
+
 /**
  * Returns the values that the object uses and that must be unique (its "claims"). Each is a string that starts with its
  * kind:
@@ -42,6 +47,7 @@ export function nameClaim(table: TableName, name: string): string {
  * - `port/<protocol>/<published port>`, which several services may share in host mode
  * - `address/<network>/<address>`
  * - `attached/<network>/<node>`
+ * - `lock/…`, for a running operation, and `volume-name/<name>`, which is shared
  * - `vni/…`, `node-index/…` and `mesh-address/…`
  * - `ingress` and `cluster`, because there may be only one ingress network and one cluster object
  */
@@ -78,6 +84,12 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
     case "config":
     case "stack":
       return { exclusive: [nameClaim(row.table, row.object.spec.Name)], shared: [] };
+    case "volume":
+      return { exclusive: [], shared: [volumeNameClaim(row.object.name)] };
+    case "operation": {
+      const locks = row.object.state === "running" ? row.object.locks : [];
+      return { exclusive: locks.map((lock) => `lock/${lock}`), shared: [] };
+    }
     default:
       return unreachable(row);
   }

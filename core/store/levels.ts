@@ -9,7 +9,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
- * | 3 | unreleased | Updates of attachments; standby tasks; every leader honours engine outages and `hasExited` |
+ * | 3 | unreleased | Attachment updates, standby tasks, volumes, operations; engine outages and `hasExited` |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -46,6 +46,8 @@ export const ATTACHMENT_NAMES_LEVEL = 3;
 export const NOISE_TUNNEL_LEVEL = 3;
 /** From this feature level on, managers maintain the standby tasks of cron jobs, and nodes run them. */
 export const STANDBY_TASKS_LEVEL = 3;
+/** From this feature level on, the store has volumes and operations, and nodes report and transfer volumes. */
+export const VOLUMES_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -11,7 +11,7 @@ import { assert } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
 import type { TableName, Tables } from "./action.ts";
-import { type Claims, claimsOf, nameClaim, referencesOf } from "./claims.ts";
+import { type Claims, claimsOf, nameClaim, referencesOf, volumeNameClaim } from "./claims.ts";
 import type { ObjectKey, RowStore } from "./rows.ts";
 
 /** The tables in export and restore order. Referenced tables come first. */
@@ -25,6 +25,8 @@ export const TABLE_NAMES = [
   "task",
   "attachment",
   "stack",
+  "volume",
+  "operation",
 ] as const satisfies readonly TableName[];
 
 /** One object with the name of its table. */
@@ -135,6 +137,15 @@ export function createMemoryRows(): MemoryRows {
     stack: (id) => table("stack").byId.get(id),
     stackByName: (name) => byName("stack", name),
     stacks: () => readList(table("stack").sorted),
+    volume: (id) => table("volume").byId.get(id),
+    volumes: () => readList(table("volume").sorted),
+    volumesByName: (name) =>
+      [...(shared.get(volumeNameClaim(name)) ?? [])]
+        .sort()
+        .flatMap((key) => table("volume").byId.get(key.slice("volume/".length)) ?? []),
+    volumesByNode: (id) => withPrefix(table("volume").sorted.list, id),
+    operation: (id) => table("operation").byId.get(id),
+    operations: () => readList(table("operation").sorted),
 
     get: (name, id) => table(name).byId.get(id),
     put,
@@ -200,6 +211,8 @@ function emptyTables(): { [T in TableName]: Table<T> } {
     task: empty<"task">(),
     attachment: empty<"attachment">(),
     stack: empty<"stack">(),
+    volume: empty<"volume">(),
+    operation: empty<"operation">(),
   };
 }
 
@@ -234,6 +247,11 @@ function positionOf(list: readonly { id: string }[], id: string): number {
     else high = middle;
   }
   return low;
+}
+
+/** Returns the objects whose ID starts with `<prefix>.`. The character after "." is "/". */
+function withPrefix<O extends { id: string }>(list: readonly O[], prefix: string): O[] {
+  return list.slice(positionOf(list, `${prefix}.`), positionOf(list, `${prefix}/`));
 }
 
 function insert<O extends { id: string }>(sorted: SortedObjects<O>, object: O): void {

@@ -41,6 +41,7 @@ export function refuseWrite<T extends TableName>(
   return (
     // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
     (table === "task" ? refuseTask(rows, next as Task, before as Task | undefined) : undefined) ??
+    refuseVolume(table, next) ??
     refuseMissingReferences(rows, table, next, before) ??
     refuseClaims(rows, table, next) ??
     refuseSubnets(rows, table, next)
@@ -104,6 +105,12 @@ function refuseTask(rows: RowStore, next: Task, before: Task | undefined): Refus
     return { code: "failed-precondition", message: `Cannot change the service of task ${next.id}` };
   }
   return undefined;
+}
+
+/** A volume's name is stored in a column of state.db that accepts only strings. */
+function refuseVolume(table: TableName, next: Tables[TableName]): Refusal | undefined {
+  if (table !== "volume" || ("name" in next && typeof next.name === "string")) return undefined;
+  return invalid(`The name of volume ${next.id} is not a string`);
 }
 
 const DESIRED_STATES: ReadonlySet<string> = new Set([
@@ -183,6 +190,12 @@ function claimRefusal(
         details,
       };
     }
+    case "lock":
+      return {
+        code: "in-use",
+        message: `another operation is in progress (${rows.operation(holderId)?.title}): wait for it, or cancel it with "shoal operation cancel ${holderId}"`,
+        details,
+      };
     case "ingress":
       return {
         code: "name-conflict",
@@ -251,6 +264,8 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
     case "task":
     case "attachment":
     case "stack":
+    case "volume":
+    case "operation":
       // A service can be removed while it still has tasks. The orchestrator then stops and removes them.
       return undefined;
     case "network":

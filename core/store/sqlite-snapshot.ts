@@ -88,6 +88,8 @@ export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body
     task: view.tasks(),
     attachment: view.attachments(),
     stack: view.stacks(),
+    volume: view.volumes(),
+    operation: view.operations(),
   };
   for (const table of TABLE_NAMES) {
     for (const object of lists[table]) yield { table, body: JSON.stringify(object) };

@@ -62,6 +62,9 @@ const SCHEMA = `
   CREATE TABLE IF NOT EXISTS task (id TEXT PRIMARY KEY NOT NULL, service_id TEXT NOT NULL, node_id TEXT, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS attachment (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS stack (id TEXT PRIMARY KEY NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE TABLE IF NOT EXISTS volume (id TEXT PRIMARY KEY NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE TABLE IF NOT EXISTS operation (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE INDEX IF NOT EXISTS volume_name ON volume (name);
   CREATE INDEX IF NOT EXISTS network_name ON network (name);
   CREATE INDEX IF NOT EXISTS service_name ON service (name);
   CREATE INDEX IF NOT EXISTS secret_name ON secret (name);
@@ -504,6 +507,8 @@ const COLUMNS: { [T in TableName]: readonly string[] } = {
   task: ["id", "service_id", "node_id", "version"],
   attachment: ["id", "version"],
   stack: ["id", "name", "version"],
+  volume: ["id", "name", "version"],
+  operation: ["id", "version"],
 };
 
 /** Returns a row's values for the lookup columns, in the order of COLUMNS. */
@@ -513,7 +518,10 @@ function columnsOf(row: Row, encoding: RowEncoding): (string | number | null)[] 
     case "cluster":
     case "node":
     case "attachment":
+    case "operation":
       return [id, version];
+    case "volume":
+      return [id, encoding.nameOf(row.object.name), version];
     case "network":
     case "service":
     case "secret":

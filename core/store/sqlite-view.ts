@@ -48,6 +48,8 @@ export function createSqliteView(
   };
   const clusters = prepareList("cluster");
   const ofService = prepareList("task", "service_id = ?");
+  const volumesNamed = prepareList("volume", "name = ?");
+  const volumesBetween = prepareList("volume", "id >= ? AND id < ?");
   const reads: Omit<ClusterView, "index"> = {
     cluster: () => clusters()[0],
     node: prepareGet("node", "id = ?"),
@@ -74,6 +76,13 @@ export function createSqliteView(
     stack: prepareGet("stack", "id = ?"),
     stackByName: byName("stack"),
     stacks: prepareList("stack"),
+    volume: prepareGet("volume", "id = ?"),
+    volumes: prepareList("volume"),
+    volumesByName: (name) => volumesNamed(encoding.nameOf(name)),
+    // A volume's ID starts with `<node ID>.`, and the character after "." is "/".
+    volumesByNode: (id) => volumesBetween(`${id}.`, `${id}/`),
+    operation: prepareGet("operation", "id = ?"),
+    operations: prepareList("operation"),
   };
   return {
     at: (index) => ({

@@ -12,6 +12,8 @@ import type { Config, Secret } from "../objects/secret.ts";
 import type { Service } from "../objects/service.ts";
 import type { Stack } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
+import type { Operation } from "../objects/operation.ts";
+import type { Volume } from "../objects/volume.ts";
 
 export type ClusterView = {
   /** Index of the last applied entry that this view contains. */
@@ -42,6 +44,12 @@ export type ClusterView = {
   stack(id: string): Stack | undefined;
   stackByName(name: string): Stack | undefined;
   stacks(): readonly Stack[];
+  volume(id: string): Volume | undefined;
+  volumes(): readonly Volume[];
+  volumesByName(name: string): readonly Volume[];
+  volumesByNode(nodeId: string): readonly Volume[];
+  operation(id: string): Operation | undefined;
+  operations(): readonly Operation[];
 };
 
 /** The subset of the view that is needed to compute the status of a service's tasks. */

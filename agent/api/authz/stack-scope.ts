@@ -5,6 +5,7 @@
  */
 import type { Network } from "../../../core/objects/network.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import type { Operation } from "../../../core/objects/operation.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { Task } from "../../../core/objects/task.ts";
@@ -34,7 +35,7 @@ export function isVisibleNetwork(
   return stack === undefined || isInStackScope(stack, stacks);
 }
 
-/** Returns the view without the services, tasks, networks, secrets and configs outside the caller's stacks. */
+/** Returns the view without the objects of other stacks. Nodes, stacks and volumes are not filtered. */
 export function scopedView(
   view: ClusterView,
   stacks: Caller["stacks"] = currentCaller()?.stacks,
@@ -47,6 +48,7 @@ export function scopedView(
   const isInScope = ({ spec }: { spec: { Labels?: Labels } }) =>
     isInStackScope(spec.Labels?.[STACK_LABEL], stacks);
   const isTaskVisible = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
+  const isOperationVisible = ({ stack }: Operation) => isInStackScope(stack, stacks);
   const isNetworkVisible = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
   const ifInScope = <T extends Parameters<typeof isInScope>[0]>(object?: T) =>
     keepIf<T>(isInScope)(object);
@@ -69,6 +71,8 @@ export function scopedView(
     config: (id) => ifInScope(view.config(id)),
     configByName: (name) => ifInScope(view.configByName(name)),
     configs: () => view.configs().filter(isInScope),
+    operation: (id) => keepIf(isOperationVisible)(view.operation(id)),
+    operations: () => view.operations().filter(isOperationVisible),
   };
 }
 

@@ -107,7 +107,7 @@ export function authorizeActions(
 function stepOf(view: ClusterView, action: StoreAction): Step {
   if (action.type === "create") {
     const { type, table, object } = action;
-    const after: ClusterObject = object as ClusterObject;
+    const after = "stack" in object ? inStack(object) : (object as ClusterObject);
     const service = action.table === "service" ? { service: { spec: action.object.spec } } : {};
     return {
       type,
@@ -135,7 +135,16 @@ function objectOf(view: ClusterView, table: TableName, id: string): ClusterObjec
   if (table === "service" || table === "network" || table === "secret" || table === "config") {
     return view[table](id);
   }
+  if (table === "volume" || table === "operation") {
+    const object = view[table](id);
+    return object && inStack(object);
+  }
   return table === "stack" || table === "node" ? view[table](id) : undefined;
+}
+
+/** Volumes and operations have no spec. This gives them the stack label by which other objects are checked. */
+function inStack({ stack }: { stack?: string }): ClusterObject {
+  return { spec: { Labels: stack === undefined ? {} : { [STACK_LABEL]: stack } } };
 }
 
 /**
@@ -214,7 +223,8 @@ function ownerProblem(scope: Scope, { table, name, before, after }: Step): strin
   if (!isInStackScope(stackOf(table, after), stacks)) {
     return `the ${table}'s label ${STACK_LABEL} must name one of your stacks`;
   }
-  return before || table === "stack" ? undefined : reservedNameProblem(scope, name);
+  const hasOwnName = table !== "stack" && table !== "volume" && table !== "operation";
+  return before || !hasOwnName ? undefined : reservedNameProblem(scope, name);
 }
 
 function stackOf(table: TableName, { spec }: ClusterObject): string | undefined {

@@ -10,6 +10,7 @@ import { EVENT_ROUTES } from "./events.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
 import { NODE_ROUTES } from "./nodes.ts";
+import { OPERATION_ROUTES } from "./operations.ts";
 import { OVERVIEW_ROUTES } from "./overview.ts";
 import { SERVICE_ROUTES } from "./services.ts";
 import { SHOAL_ROUTES } from "./shoal.ts";
@@ -33,6 +34,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...LOG_ROUTES,
   ...NETWORK_ROUTES,
   ...NODE_ROUTES,
+  ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
   ...SERVICE_ROUTES,
   ...SHOAL_ROUTES,

@@ -57,12 +57,12 @@ const PROPOSE_ATTEMPTS_MAX = 5;
  */
 export async function proposeWithRetry(
   context: ApiContext,
-  buildAction: () => Promise<StoreAction>,
+  buildAction: () => Promise<StoreAction | StoreAction[]>,
 ): Promise<void> {
   for (let attempt = 1; ; attempt += 1) {
     const action = await buildAction();
     try {
-      return await propose(context, [action]);
+      return await propose(context, [action].flat());
     } catch (error) {
       const isConflict = error instanceof ClusterError && error.code === "version-conflict";
       if (!isConflict || attempt >= PROPOSE_ATTEMPTS_MAX) throw error;

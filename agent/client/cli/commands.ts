@@ -16,6 +16,8 @@ import {
   withEndpoint,
 } from "./endpoint-options.ts";
 import { orExit } from "./or-exit.ts";
+import { addOperationCommands } from "./operation-commands.ts";
+import { addSlotCommands } from "./slot-commands.ts";
 import { addSystemdCommands } from "./systemd.ts";
 import { TOPICS } from "./topics.ts";
 import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
@@ -51,6 +53,9 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addAdministrationCommands(program);
   addStackCommands(program);
   addSlotCommands(program);
+  const volume = program.command("volume");
+  volume.description("List, move, back up and restore the volumes of all nodes");
+  addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);
 }
@@ -307,60 +312,6 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
       runLocally(command, async (socket) => {
         const { wipeHost } = await import("./wipe.ts");
         await wipeHost({ ...flags, socket }, spawn);
-      }),
-    );
-}
-
-function addSlotCommands(program: Command): void {
-  const slots = program
-    .command("slots")
-    .description(
-      "Manage the slots of a stateful service: its numbered replicas, each pinned to a node",
-    );
-  withEndpoint(slots.command("ls"))
-    .description(
-      "List the slots (numbered replicas) of a stateful service, with the node and IP addresses that each is pinned to",
-    )
-    .argument("<service>")
-    .action((service: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listSlots } = await import("./slots.ts");
-        await listSlots(api, service);
-      }),
-    );
-  withEndpoint(slots.command("move"))
-    .description(
-      "Move a slot (a numbered replica of a stateful service) to another node; its volumes are not moved",
-    )
-    .argument("<service>")
-    .argument("<slot>", "Slot number")
-    .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
-    .option(
-      "--force",
-      "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
-    )
-    .action(
-      (
-        service: string,
-        slot: string,
-        flags: { node?: string; force?: boolean },
-        command: Command,
-      ) =>
-        runWithClient(command, "changes", async (api) => {
-          const { moveSlot } = await import("./slots.ts");
-          await moveSlot(api, service, slot, flags);
-        }),
-    );
-  withEndpoint(slots.command("forget"))
-    .description(
-      "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",
-    )
-    .argument("<service>")
-    .argument("<slot>", "Slot number")
-    .action((service: string, slot: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { forgetSlot } = await import("./slots.ts");
-        await forgetSlot(api, service, slot);
       }),
     );
 }

@@ -8,7 +8,8 @@ import type { OverviewNode } from "../../specs/overview.ts";
 import type { Action } from "./messages.ts";
 import { alertsOf, type ClusterSnapshot } from "./alerts.ts";
 import { nodeSeverity, serviceSeverity, type Severity, stateOf, taskSeverity } from "./severity.ts";
-import { percentText, rateText, sharesOf, sizeText, sumOf, type UsageIndex } from "./usage.ts";
+import { percentText, rateText, sharesOf, sumOf, type UsageIndex } from "./usage.ts";
+import { sizeText } from "../../../core/size-text.ts";
 
 export const LISTS = ["alerts", "hosts", "services", "tasks"] as const;
 type List = (typeof LISTS)[number];

@@ -1,4 +1,5 @@
 /** Pure functions that index and format resource usage for the web console and `shoal top`. */
+import { sizeText } from "../../../core/size-text.ts";
 import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
 import type { ClusterState } from "./messages.ts";
 
@@ -18,15 +19,6 @@ export function indexUsage(nodes: readonly NodeUsage[]): UsageIndex {
 export function percentText(share: number): string {
   const percent = share * 100;
   return `${percent.toFixed(percent > 0 && percent < 1 ? 1 : 0)} %`;
-}
-
-const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB"] as const;
-
-/** Formats a size, such as `512 MiB` or `3.1 GiB`. */
-export function sizeText(bytes: number): string {
-  let [size, unit] = [bytes, 0];
-  while (size >= 1_000 && unit < UNITS.length - 1) [size, unit] = [size / 1_024, unit + 1];
-  return `${size.toFixed(size < 9.95 && unit > 0 ? 1 : 0)} ${UNITS[unit]}`;
 }
 
 /** Formats a task's usage. As in `docker stats`, CPU usage can exceed 100%. */

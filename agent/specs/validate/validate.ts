@@ -31,7 +31,11 @@ import { parseConstraints } from "../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { whenSilentProblem } from "../../../core/objects/when-silent.ts";
 import { listenProblem } from "../../../core/objects/listen.ts";
-import { expandTemplate, expandVariable, sampleTemplateContext } from "../../../core/objects/template.ts";
+import {
+  expandTemplate,
+  expandVariable,
+  sampleTemplateContext,
+} from "../../../core/objects/template.ts";
 import { findNetwork } from "../request/lookup.ts";
 import { requireLabels } from "./new-labels.ts";
 import { controlError } from "../request/problem.ts";

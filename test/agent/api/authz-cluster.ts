@@ -209,6 +209,19 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
       status: { state: "running", atMs: 1, message: "started", container },
     }),
   );
+  cluster.ports.rows.put("operation", {
+    id: `${owner}_operation`,
+    version: 1,
+    createdAtMs: 1,
+    updatedAtMs: 1,
+    details: { kind: "move", sourceId: NODE_ID, targetId: "node2", volumes: [`${owner}_old`] },
+    title: `move volume ${owner}_old`,
+    state: "running",
+    message: "Copying",
+    ...(owner === "loner" ? {} : { stack: owner }),
+    locks: [],
+    fenced: [],
+  });
   if (owner === "loner") return;
   for (const tag of [1, 2]) {
     await must(

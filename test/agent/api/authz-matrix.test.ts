@@ -46,7 +46,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,HEAD /_ping",
       "GET /{version,info,events,nodes,nodes/:id,services,tasks,networks,containers/json}",
       "GET /shoal/v1/{access,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
-      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks}",
+      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations}",
     ],
   ],
   [
@@ -54,7 +54,7 @@ const RULES: [Access, Kind, string[]][] = [
     "object",
     [
       "GET /{services,tasks}/:id{,/logs}",
-      "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots}",
+      "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,operations/:id}",
     ],
   ],
   ["look", "network", ["GET /networks/:id"]],
@@ -73,6 +73,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,DELETE /{secrets,configs}/:id",
       "POST /{secrets,configs}/:id/update",
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
+      "POST /shoal/v1/operations/:id/cancel",
     ],
   ],
   ["steer", "network", ["DELETE /networks/:id"]],
@@ -173,6 +174,7 @@ function parametersOf(path: string, owner: string): string[] {
   const byCollection: Record<string, string[]> = {
     services: [`${owner}_web`, "3"],
     why: [`${owner}_web`],
+    operations: [`${owner}_operation`],
     tasks: [`${owner}_task`],
     networks: [`${owner}_net`],
     secrets: [`${owner}_key`],

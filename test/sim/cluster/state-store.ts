@@ -137,6 +137,8 @@ function exportRows(rows: MemoryRows): Row[] {
     ...rows.tasks().map(row("task")),
     ...rows.attachments().map(row("attachment")),
     ...rows.stacks().map(row("stack")),
+    ...rows.volumes().map(row("volume")),
+    ...rows.operations().map(row("operation")),
   ];
 }
 

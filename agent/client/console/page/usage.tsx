@@ -3,7 +3,8 @@
 import { useState } from "hono/jsx/dom";
 import type { UsagePoint } from "../../../../net/rpc/methods.ts";
 import type { UsageResponse } from "../messages.ts";
-import { percentText, rateText, sizeText } from "../usage.ts";
+import { percentText, rateText } from "../usage.ts";
+import { sizeText } from "../../../../core/size-text.ts";
 import { timeText, useEvery } from "./parts.tsx";
 import { travelTo } from "./store.ts";
 

@@ -58,6 +58,8 @@ function claimsOf(change: Change): string[] {
     case "secret":
     case "config":
     case "stack":
+    case "volume":
+    case "operation":
       return [];
     default:
       return unreachable(change);

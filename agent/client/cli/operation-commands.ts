@@ -1,0 +1,36 @@
+/** Defines `shoal operation`. */
+import type { Command } from "commander";
+import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+
+export function addOperationCommands(program: Command): void {
+  const operation = program
+    .command("operation")
+    .description("Manage long-running operations: moves, backups, restores and node maintenance");
+  withEndpoint(operation.command("ls"))
+    .description("List running and recent operations")
+    .option("--json", "Print JSON")
+    .action((flags: { json?: boolean }, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { listOperations } = await import("./operations.ts");
+        await listOperations(api, flags);
+      }),
+    );
+  withEndpoint(operation.command("wait"))
+    .description("Show an operation's progress until it ends; exits with 1 if it fails")
+    .argument("<operation>", "ID or ID prefix")
+    .action((ref: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { followOperation } = await import("./operations.ts");
+        await followOperation(api, ref);
+      }),
+    );
+  withEndpoint(operation.command("cancel"))
+    .description("Cancel an operation, and restart the tasks that it stopped")
+    .argument("<operation>", "ID or ID prefix")
+    .action((ref: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { cancelOperation } = await import("./operations.ts");
+        await cancelOperation(api, ref);
+      }),
+    );
+}

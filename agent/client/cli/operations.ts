@@ -1,0 +1,96 @@
+/** `shoal operation`, and the progress display of every command that starts an operation. */
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { sizeText } from "../../../core/size-text.ts";
+import type { OperationInfo } from "../../api/routes/operations.ts";
+import type { ApiClient } from "../api-client.ts";
+import { print } from "./print.ts";
+import { ago, table } from "./table.ts";
+
+const POLL_MS = 200;
+/** The minimum time between two progress lines of the same step. */
+const PROGRESS_MS = 2_000;
+/** How long the cluster may be unreachable, as during an election or an agent restart, before the client gives up. */
+const UNREACHABLE_MS_MAX = 120_000;
+const SHORT_ID_LENGTH = 12;
+
+const pathOf = (ref: string) => `/shoal/v1/operations/${encodeURIComponent(ref)}`;
+
+export async function listOperations(api: ApiClient, flags: { json?: boolean }): Promise<void> {
+  const operations = (await api.json("/shoal/v1/operations")) as OperationInfo[];
+  if (flags.json) {
+    process.stdout.write(`${JSON.stringify(operations, undefined, 2)}\n`);
+    return;
+  }
+  const rows = operations.map((operation) => [
+    operation.ID.slice(0, SHORT_ID_LENGTH),
+    operation.Title,
+    operation.State,
+    ago(operation.CreatedAt, Date.now()),
+    statusOf(operation),
+  ]);
+  print(table(["ID", "OPERATION", "STATE", "STARTED", "STATUS"], rows));
+}
+
+/**
+ * Prints an operation's steps until it ends. With `detach`, prints only its ID.
+ * @throws {ClusterError} with the operation's message if it fails.
+ */
+export async function followOperation(
+  api: ApiClient,
+  ref: string,
+  flags: { detach?: boolean } = {},
+): Promise<void> {
+  if (flags.detach) return print(ref);
+  const { State, Title, Message } = await waitForEnd(api, ref);
+  if (State === "failed") throw new ClusterError("docker", `Failed to ${Title}: ${Message}`);
+  print(Message);
+}
+
+export async function cancelOperation(api: ApiClient, ref: string): Promise<void> {
+  await api.request(`${pathOf(ref)}/cancel`, { method: "POST" });
+  const { State, Title, Message } = await waitForEnd(api, ref);
+  if (State === "failed") return print(`Stopped the operation to ${Title}: ${Message}`);
+  throw new ClusterError("docker", `The operation finished before it was cancelled: ${Message}`);
+}
+
+async function waitForEnd(api: ApiClient, ref: string): Promise<OperationInfo> {
+  let shown = { message: "", status: "", atMs: 0 };
+  for (;;) {
+    const operation = await readOperation(api, ref);
+    if (operation.State !== "running") return operation;
+    const [status, atMs] = [statusOf(operation), performance.now()];
+    const isDue = operation.Message !== shown.message || atMs - shown.atMs >= PROGRESS_MS;
+    if (isDue && status !== shown.status) {
+      print(status);
+      shown = { message: operation.Message, status, atMs };
+    }
+    await Bun.sleep(POLL_MS);
+  }
+}
+
+async function readOperation(api: ApiClient, ref: string): Promise<OperationInfo> {
+  const deadlineMs = performance.now() + UNREACHABLE_MS_MAX;
+  for (;;) {
+    const response = await api.call(pathOf(ref)).catch(reasonOf);
+    if (typeof response !== "string" && response.ok)
+      return (await response.json()) as OperationInfo;
+    // A second request turns a permanent error, such as "not found", into the client's usual message.
+    if (typeof response !== "string" && response.status < 500) {
+      return (await api.json(pathOf(ref))) as OperationInfo;
+    }
+    if (performance.now() > deadlineMs) {
+      const reason = typeof response === "string" ? response : await response.text();
+      throw new ClusterError(
+        "unavailable",
+        `Cannot read the operation's progress: ${reason.trim()}. The operation continues; follow it with "shoal operation wait ${ref}"`,
+      );
+    }
+    await Bun.sleep(5 * POLL_MS);
+  }
+}
+
+function statusOf({ Message, Progress }: OperationInfo): string {
+  if (!Progress) return Message;
+  const total = Progress.TotalBytes === undefined ? "" : ` of ${sizeText(Progress.TotalBytes)}`;
+  return `${Message} (${sizeText(Progress.DoneBytes)}${total})`;
+}

@@ -1,0 +1,57 @@
+/** Defines `shoal slots`. */
+import type { Command } from "commander";
+import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+
+export function addSlotCommands(program: Command): void {
+  const slots = program
+    .command("slots")
+    .description(
+      "Manage the slots of a stateful service: its numbered replicas, each pinned to a node",
+    );
+  withEndpoint(slots.command("ls"))
+    .description(
+      "List the slots (numbered replicas) of a stateful service, with the node and IP addresses that each is pinned to",
+    )
+    .argument("<service>")
+    .action((service: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "reads", async (api) => {
+        const { listSlots } = await import("./slots.ts");
+        await listSlots(api, service);
+      }),
+    );
+  withEndpoint(slots.command("move"))
+    .description(
+      "Move a slot (a numbered replica of a stateful service) to another node; its volumes are not moved",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .option("--node <node>", "Name or ID of the node (default: chosen by the scheduler)")
+    .option(
+      "--force",
+      "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
+    )
+    .action(
+      (
+        service: string,
+        slot: string,
+        flags: { node?: string; force?: boolean },
+        command: Command,
+      ) =>
+        runWithClient(command, "changes", async (api) => {
+          const { moveSlot } = await import("./slots.ts");
+          await moveSlot(api, service, slot, flags);
+        }),
+    );
+  withEndpoint(slots.command("forget"))
+    .description(
+      "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { forgetSlot } = await import("./slots.ts");
+        await forgetSlot(api, service, slot);
+      }),
+    );
+}

@@ -1,0 +1,18 @@
+/** Deletes the oldest finished operations. The event log keeps their outcomes for longer. */
+import type { StoreAction } from "../store/action.ts";
+import type { Planner } from "../store/plan.ts";
+
+/** The limit applies to each kind, so that frequent backups do not displace the other operations. */
+export const FINISHED_OPERATIONS_MAX = 100;
+
+export const planOperationReaping: Planner = ({ view }) => {
+  const finished = view.operations().filter(({ state }) => state !== "running");
+  const byKind = Map.groupBy(finished, ({ details }) => details.kind);
+  const actions = [...byKind.values()].flatMap((operations) =>
+    operations
+      .sort((a, b) => b.version - a.version)
+      .slice(FINISHED_OPERATIONS_MAX)
+      .map(({ id }): StoreAction => ({ type: "remove", table: "operation", id })),
+  );
+  return { actions, reasons: [] };
+};

@@ -1,0 +1,72 @@
+/** Finds the named local volumes of a task, and the tasks of a volume. */
+import { ClusterError } from "../errors.ts";
+import { localVolumeMounts, type VolumeMount } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
+import type { Service } from "../objects/service.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { expandTemplate, type TemplateTask, taskTemplateContext } from "../objects/template.ts";
+import type { VolumeCopy } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+
+/** The fields that determine a task's volume names. */
+export type VolumeTask = TemplateTask & Pick<Task, "spec">;
+
+/**
+ * Returns the task's named local volumes, with templates expanded as on `node`. Without a node, names that depend on
+ * the node match no existing volume.
+ */
+export function volumesOf(task: VolumeTask, node?: NodeObject): VolumeMount[] {
+  const mounts = localVolumeMounts(task.spec);
+  if (!mounts.some(({ name }) => name.includes("{{"))) return mounts;
+  const { Hostname = "", Platform } = node?.description ?? {};
+  const context = taskTemplateContext(task, {
+    nodeId: node?.id ?? "",
+    hostname: Hostname,
+    architecture: Platform?.Architecture ?? "",
+    os: Platform?.OS ?? "",
+  });
+  return mounts.flatMap((mount) => {
+    try {
+      return { ...mount, name: expandTemplate(mount.name, context) };
+    } catch (error) {
+      // The node rejects such a task and reports the template's error.
+      if (error instanceof ClusterError) return [];
+      throw error;
+    }
+  });
+}
+
+/** Returns a stand-in for the next task of a slot, for `volumesOf`. */
+export function nextTaskOf(
+  { id, spec, jobStatus }: Pick<Service, "id" | "spec" | "jobStatus">,
+  slot: number,
+): VolumeTask {
+  return {
+    id: "",
+    serviceId: id,
+    serviceName: spec.Name,
+    serviceLabels: spec.Labels ?? {},
+    slot,
+    spec: spec.TaskTemplate,
+    ...(jobStatus ? { jobIteration: jobStatus.iteration } : {}),
+  };
+}
+
+/**
+ * Returns the tasks that mount the copy and may have a container, even if their node is down. Standby tasks are
+ * included, because their node can start them at any time.
+ */
+export function writersOf(
+  view: Pick<ClusterView, "node" | "tasksByNode">,
+  { nodeId, name }: VolumeCopy,
+): Task[] {
+  const node = view.node(nodeId);
+  return view
+    .tasksByNode(nodeId)
+    .filter(
+      (task) =>
+        taskStateAtLeast(task.status.state, "assigned") &&
+        !isTaskDead(task.status.state) &&
+        volumesOf(task, node).some((mount) => mount.name === name),
+    );
+}
