@@ -1,0 +1,233 @@
+/** Decides whether volumes can move to another node, and builds the operation that moves them. */
+import { ClusterError } from "../errors.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
+import { dataBindPaths } from "../objects/local-data.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { volumeLock } from "../objects/operation.ts";
+import { replicasOf } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import type { Task } from "../objects/task.ts";
+import { MOVE_VOLUMES_MAX } from "../objects/volume-move.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
+import { FILTERS, requirementsOf } from "../placement/filters.ts";
+import { occupy } from "../placement/node-info.ts";
+import { nameOf } from "../scheduler/home.ts";
+import { observeCapacity } from "../scheduler/reserved-capacity.ts";
+import { hypotheticalTask, moveVerdicts } from "../scheduler/why.ts";
+import type { Draft } from "../store/action.ts";
+import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+import { type SlotWithData, usersOfVolumes, volumesMovingWith } from "./move-users.ts";
+
+export { volumesMovingWith };
+
+export type MoveRequest = {
+  id: string;
+  sourceId: NodeId;
+  targetId: NodeId;
+  /** The volumes to move. Those that have to move with them are added. */
+  names: readonly string[];
+  nowMs: UnixMs;
+  by?: string | undefined;
+  /** The stacks to which the requesting user is restricted, if any. */
+  stacks?: readonly string[] | undefined;
+};
+
+/** The scheduler's filters about volumes reject the target until the move has finished, so they are not checked. */
+const isAboutVolumes = (filterName: string) => filterName.includes("volume");
+
+/**
+ * Returns a new operation that moves the volumes. Its driver makes the checks that need the nodes, such as free space.
+ * @throws {ClusterError} if the move is impossible or not allowed.
+ */
+export function newVolumeMove(view: ClusterView, request: MoveRequest): Draft<"operation"> {
+  const { id, sourceId, targetId, nowMs, by, stacks } = request;
+  requireLevel(view, VOLUMES_LEVEL, "volume moves");
+  const [source, target] = [requireNode(view, sourceId), requireNode(view, targetId)];
+  const volumes = volumesMovingWith(view, sourceId, request.names);
+  const users = usersOfVolumes(view, sourceId, volumes);
+  const owners = [
+    ...volumes.map((name) => view.volume(volumeId({ nodeId: sourceId, name }))?.stack),
+    ...users.map(({ service }) => service.spec.Labels?.[STACK_LABEL]),
+  ];
+  // This check comes first, because the other errors name volumes and services.
+  if (stacks && !owners.every((owner) => owner !== undefined && stacks.includes(owner))) {
+    throw new ClusterError(
+      "forbidden",
+      `cannot move ${describeVolumes(request.names)}: the move includes a volume or service outside your stacks. Ask an administrator to move it`,
+    );
+  }
+  const title = `move ${describeVolumes(volumes)} from ${nameOf(source)} to ${nameOf(target)}`;
+  const problem =
+    nodesProblem(source, target) ??
+    firstProblem(volumes, (name) => copyProblem(view, { source, target, name, users })) ??
+    usersProblem(view, { source, target, volumes, nowMs });
+  if (problem !== undefined) {
+    throw new ClusterError("failed-precondition", `cannot ${title}: ${problem}`);
+  }
+  const [stack] = owners;
+  const hasStack = stack !== undefined && (stacks || owners.every((owner) => owner === stack));
+  const copiesOn = (nodeId: NodeId) => volumes.map((name) => ({ nodeId, name }));
+  return {
+    id,
+    details: { kind: "move", sourceId, targetId, volumes },
+    title,
+    state: "running",
+    message: "Checking both nodes",
+    ...(hasStack ? { stack } : {}),
+    ...(by === undefined ? {} : { by }),
+    locks: [...copiesOn(sourceId), ...copiesOn(targetId)].map(volumeLock),
+    fenced: copiesOn(targetId),
+  };
+}
+
+/** Returns "volume a" or "volumes a, b". */
+export function describeVolumes(names: readonly string[]): string {
+  return `${names.length === 1 ? "volume" : "volumes"} ${names.join(", ")}`;
+}
+
+/**
+ * Returns the reason why the volumes' users could not follow them to the target, if there is one. The driver repeats
+ * this check, because services and nodes can change during a move.
+ */
+export function usersProblem(
+  view: ClusterView,
+  move: { source: NodeObject; target: NodeObject; volumes: readonly string[]; nowMs: UnixMs },
+): string | undefined {
+  const { source, target, volumes, nowMs } = move;
+  if (volumes.length === 0 || volumes.length > MOVE_VOLUMES_MAX) {
+    return `a move takes 1 to ${MOVE_VOLUMES_MAX} volumes, not ${volumes.length}`;
+  }
+  const added = volumesMovingWith(view, source.id, volumes).filter((n) => !volumes.includes(n));
+  if (added.length > 0) {
+    return `a service has started to use ${describeVolumes(added)} during the move: start the move again`;
+  }
+  const users = usersOfVolumes(view, source.id, volumes);
+  return (
+    firstProblem(users, (user) => mountProblem(user, source, target)) ??
+    placementProblem(view, { users, source, target, nowMs })
+  );
+}
+
+function firstProblem<T>(
+  items: readonly T[],
+  problemOf: (item: T) => string | undefined,
+): string | undefined {
+  return items.map(problemOf).find((problem) => problem !== undefined);
+}
+
+function requireNode(view: ClusterView, id: NodeId): NodeObject {
+  const node = view.node(id);
+  if (node) return node;
+  throw new ClusterError("not-found", `node ${id} not found`);
+}
+
+function nodesProblem(source: NodeObject, target: NodeObject): string | undefined {
+  if (source.id === target.id) return `the data is already on ${nameOf(target)}`;
+  return firstProblem([source, target], (node) => {
+    if (node.status.state !== "ready") {
+      return `node ${nameOf(node)} is ${node.status.state}, and both nodes must be ready`;
+    }
+    if (nodeLevel(node) >= VOLUMES_LEVEL) return undefined;
+    return `node ${nameOf(node)} runs an older shoal version that cannot transfer volumes: upgrade it`;
+  });
+}
+
+function copyProblem(
+  view: ClusterView,
+  move: { source: NodeObject; target: NodeObject; name: string; users: SlotWithData[] },
+): string | undefined {
+  const { source, target, name, users } = move;
+  const current = view.volume(volumeId({ nodeId: source.id, name }));
+  // A running task's volume may not have been reported yet.
+  if (!current && !users.some(({ volumes }) => volumes.includes(name))) {
+    return `${nameOf(source)} has no volume ${name}; see "shoal volume ls"`;
+  }
+  if (current?.stale) {
+    const why =
+      current.stale.reason === "moved" ? `has moved to ${current.stale.movedTo}` : "is incomplete";
+    return `the copy of ${name} on ${nameOf(source)} is stale, because its data ${why}`;
+  }
+  const existing = view.volume(volumeId({ nodeId: target.id, name }));
+  if (!existing || existing.stale?.reason === "incomplete") return undefined;
+  if (current && isEarlierCopy(existing, current)) return undefined;
+  return occupiedMessage(name, target);
+}
+
+/** Returns the message for a target whose volume of the same name must not be overwritten. */
+export function occupiedMessage(name: string, target: NodeObject): string {
+  const host = nameOf(target);
+  return `${host} already has another volume named ${name}, and a move never overwrites data. Choose another node, or delete that volume with "shoal volume rm ${name} --node ${host}"`;
+}
+
+/** Reports whether `old` was left behind by a move of `current`'s data, and not of another replica's. */
+function isEarlierCopy(old: Volume, current: Volume): boolean {
+  if (old.stale?.reason !== "moved") return false;
+  return (
+    old.stale.movedTo === current.hostname ||
+    old.users.some(({ serviceName, slot }) =>
+      current.users.some((user) => user.serviceName === serviceName && user.slot === slot),
+    )
+  );
+}
+
+function mountProblem(
+  { service, slot }: SlotWithData,
+  source: NodeObject,
+  target: NodeObject,
+): string | undefined {
+  const { Name, TaskTemplate } = service.spec;
+  if (slot === 0) {
+    return `the global service ${Name} uses the data, and its task cannot leave ${nameOf(source)}. Remove the service or its mount first`;
+  }
+  const [path] = dataBindPaths(TaskTemplate);
+  if (path !== undefined) {
+    return `service ${Name} also writes to the host directory ${path}, which would be left behind. Put that data in a volume, or make the mount read-only`;
+  }
+  if (TaskTemplate.ContainerSpec.EngineOptions?.VolumesFrom?.length) {
+    return `service ${Name} mounts the volumes of another container, which would be left behind. Mount them by name instead`;
+  }
+  const namesOn = (node: NodeObject) =>
+    volumesOf({ ...nextTaskOf(service, slot), id: node.id }, node).map(({ name }) => name);
+  if (namesOn(source).join() === namesOn(target).join()) return undefined;
+  return `a volume name of service ${Name} depends on the node or the task ID, so its next task would not find the data`;
+}
+
+function placementProblem(
+  view: ClusterView,
+  move: { users: SlotWithData[]; source: NodeObject; target: NodeObject; nowMs: UnixMs },
+): string | undefined {
+  const { source, target, nowMs } = move;
+  const users = move.users.filter(
+    ({ service, slot }) =>
+      slot <= (replicasOf(service.spec) ?? slot) ||
+      view.tasksByService(service.id).some((task) => task.slot === slot && isWanted(task)),
+  );
+  const info = observeCapacity(view, nowMs).get(target.id);
+  if (!info) return undefined;
+  for (const { service, slot } of users) {
+    const subject = `${nameOf(target)} cannot run ${service.spec.Name}.${slot}`;
+    const reasons = moveVerdicts(view, service, slot, nowMs)
+      .flatMap((verdict) => (verdict.nodeId === target.id ? verdict.reasons : []))
+      .filter(({ filter }) => !isAboutVolumes(filter));
+    if (reasons.length > 0) {
+      return `${subject}: ${reasons.map(({ text, fix }) => `${text} (${fix})`).join("; ")}`;
+    }
+    // Each task may fit alone although they do not fit together.
+    const task = hypotheticalTask(view, service, slot, nowMs);
+    const requirements = requirementsOf(task, view);
+    const failed = FILTERS.find(
+      (filter) => !isAboutVolumes(filter.name) && !filter.check(requirements, info),
+    );
+    if (failed) {
+      return `${subject} together with the other tasks that use the data on ${nameOf(source)}: ${failed.explain(1)}`;
+    }
+    occupy(view, info, task);
+  }
+  return undefined;
+}
+
+function isWanted({ desiredState }: Task): boolean {
+  return desiredState === "running" || desiredState === "ready";
+}
