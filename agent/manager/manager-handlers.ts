@@ -14,6 +14,7 @@ import type { Manager } from "./manager.ts";
 import { membershipHandlers } from "./membership-handlers.ts";
 import { networkHandlers } from "./network-handlers.ts";
 import { type NodeSessions, createNodeSessions } from "./session-handlers.ts";
+import { volumeHandlers } from "./volume-handlers.ts";
 
 export type ManagerRpc = Omit<NodeSessions, "handlers"> & {
   handlers: RpcHandlers;
@@ -63,6 +64,7 @@ export function managerRpc(options: {
       ...certificateHandlers({ ...shared, managers, sign, form }),
       ...membershipHandlers({ ...shared, nodeId }),
       ...networkHandlers({ ...shared, netDoctor }),
+      ...volumeHandlers(shared),
     },
     onRaftNote: (connection, data) =>
       manager.receiveRaft(callers.idOf(connection), data, connection.peer.address),

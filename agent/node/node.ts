@@ -123,6 +123,7 @@ export function createNode(options: NodeOptions): Node {
       addressFollower?.stop();
       host.attachmentNames.stop();
       host.encryption.stop();
+      host.volumes.stop();
       host.clock.stop();
       await stopNode(life, reason);
       await host.composeThread.close();

@@ -79,6 +79,8 @@ export type EngineEvent = {
   isGone?: boolean;
   /** True for plugin and daemon events, after which the node's description may have changed. */
   isOfEngine?: boolean;
+  /** True when a volume was created or removed. */
+  isOfVolume?: boolean;
 };
 
 export type Docker = {
@@ -380,7 +382,7 @@ async function watchEvents(
   handlers: { onEvent(event: EngineEvent): void; onEnd(): void },
 ): Promise<{ close(): void }> {
   const stream = await call("watch events", () =>
-    engine.getEvents({ filters: { type: ["container", "daemon", "network", "plugin"] } }),
+    engine.getEvents({ filters: { type: ["container", "daemon", "network", "plugin", "volume"] } }),
   );
   let hasEnded = false;
   let buffered = "";
@@ -423,6 +425,10 @@ function parseEvent(line: string): EngineEvent | undefined {
     };
     // Ignore exec events: every health check causes three, and they do not change the container's state.
     if (event.Action?.startsWith("exec_")) return undefined;
+    if (event.Type === "volume") {
+      const isChange = event.Action === "create" || event.Action === "destroy";
+      return isChange ? { isOfVolume: true } : undefined;
+    }
     // Connect and disconnect events name the container in an attribute. Other network events have no container.
     const { container, exitCode } = event.Actor?.Attributes ?? {};
     const containerId = event.Type === "container" ? event.Actor?.ID : container;

@@ -118,7 +118,8 @@ export function createEngineLink(options: {
   const open = async () => {
     // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
-      onEvent: ({ containerId, end, isGone, isOfEngine, isSignal }) => {
+      onEvent: ({ containerId, end, isGone, isOfEngine, isOfVolume, isSignal }) => {
+        if (isOfVolume) return output({ type: "volumes-changed" });
         if (containerId && isSignal) observer.noteSignal(containerId);
         if (containerId && end) observer.noteEnd(containerId, end);
         if (isGone) output({ type: "container-gone" });
@@ -133,6 +134,8 @@ export function createEngineLink(options: {
         onEvent();
       },
     });
+    // Volumes may have changed while no stream was open.
+    output({ type: "volumes-changed" });
     try {
       await refreshDescription();
     } catch (error) {

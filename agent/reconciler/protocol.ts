@@ -131,6 +131,8 @@ export type ReconcilerOutput =
   | { type: "image-pulled"; id: number }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
+  /** A volume may have been created or removed. */
+  | { type: "volumes-changed" }
   /**
    * A Docker Engine outage has begun or ended. `outage` is undefined if it has ended. The node's description also
    * reports the current outage.

@@ -61,5 +61,10 @@ function isLocalData({ Type, Source = "", ReadOnly, VolumeOptions }: Mount): boo
   if (!Type || Type === "bind") return !ReadOnly && !SYSTEM_PATHS.test(Source);
   if (Type !== "volume" || Source === "") return false;
   const { Name, Options } = VolumeOptions?.DriverConfig ?? {};
-  return (!Name || Name === "local") && !REMOTE_FILE_SYSTEMS.test(Options?.["type"] ?? "");
+  return (!Name || Name === "local") && !isRemoteFileSystem(Options?.["type"]);
+}
+
+/** Reports whether a `local` volume with this `type` option keeps no data on its host. */
+export function isRemoteFileSystem(type: string | undefined): boolean {
+  return REMOTE_FILE_SYSTEMS.test(type ?? "");
 }

@@ -172,6 +172,8 @@ export type NodeObject = ObjectMeta & {
    * cannot encrypt.
    */
   encryption?: NodeEncryption;
+  /** Whether the node's last report listed all of its volumes. Absent until its first report. */
+  volumeReport?: "complete" | "truncated";
 };
 
 /** Reports whether the node's tasks may receive traffic. */

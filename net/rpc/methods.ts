@@ -46,6 +46,7 @@ import {
   taskStatus,
   text,
 } from "./schemas.ts";
+import { volumeReport } from "./volume-schemas.ts";
 import type { ShutdownProgress } from "../../core/objects/host-shutdown.ts";
 
 export type * from "./payloads.ts";
@@ -279,6 +280,16 @@ const PROTOCOL_METHODS = {
   },
   /** Reports whether the caller supports encrypted networks, and which keys other nodes may use to send to it. */
   "mesh-state": { role: "worker", params: z.object({ encryption }), result: returns() },
+  /**
+   * Reports the calling node's named volumes. `index` is the `listedAfter` of its next report, and `kept` names the
+   * records that the report omitted but could not remove. Managers up to version 0.2.0 do not have this method.
+   */
+  "report-volumes": {
+    role: "worker",
+    params: volumeReport,
+    result: returns<{ index: RaftIndex; kept: string[] }>(),
+    paramsBytesMax: 2 * PARAMS_BYTES_MAX,
+  },
   /** Marks the caller's node down at once because it is leaving. A manager is first removed from Raft. */
   "node-leave": { role: "worker", params: z.object({ force: z.boolean() }), result: returns() },
   /**

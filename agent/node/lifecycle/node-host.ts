@@ -20,6 +20,7 @@ import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
+import { startVolumeReporter, type VolumeReporter } from "../../inventory/reporter.ts";
 import { createLogSource, type LogSource } from "../../logs/source.ts";
 import { type ClusterEventsSink, createClusterEvents } from "../../manager/cluster-events.ts";
 import { createSpecVersions, type SpecVersionsSink } from "../../manager/spec-versions.ts";
@@ -80,6 +81,7 @@ export type NodeHost = {
   readonly attachmentNames: AttachmentNamesReport;
   readonly resolvConfs: ResolvConfs;
   readonly encryption: EncryptionReport;
+  readonly volumes: VolumeReporter;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
   /**
@@ -132,6 +134,19 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     ask: (state) => ask("mesh-state", { encryption: state }, REPORT_TIMEOUT_MS, managers()),
     log,
   });
+  const volumes = startVolumeReporter({
+    engine: createEngine(engineSocket),
+    session: () => {
+      const [id, connection] = [nodeId(), sessionOf(now)?.connection()];
+      if (id === undefined || !connection) return undefined;
+      return {
+        nodeId: id,
+        send: (report) =>
+          connection.request("report-volumes", report, { timeoutMs: REPORT_TIMEOUT_MS }),
+      };
+    },
+    log,
+  });
   const clock = createNodeClock({
     dataDir,
     tls: () => (now.state.type === "member" ? now.state.tls : undefined),
@@ -157,6 +172,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     attachmentNames,
     resolvConfs,
     encryption,
+    volumes,
     logSource: createLogSource({ nodeId, socketPath: engineSocket }),
     doctor: createDoctor(options, now),
     countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),
@@ -185,6 +201,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
           confirmedMs: clock.confirmedMs,
         },
         onContainerGone: attachments.containerGone,
+        onVolumesChanged: volumes.volumesChanged,
         onStatuses: ({ statuses, areAll }) => sessionOf(now)?.reportStatuses(statuses, areAll),
         onDescriptionChanged: () => sessionOf(now)?.descriptionChanged(),
         onEncryption: encryption.update,

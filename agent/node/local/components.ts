@@ -107,6 +107,8 @@ type LocalOptions = OfflineOptions & {
   meshBackend: "auto" | BackendName;
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
+  /** Called when a volume may have been created or removed. */
+  onVolumesChanged?(): void;
   onStatuses(batch: Extract<ReconcilerOutput, { type: "statuses" }>): void;
   /** Called when the result of `describe` has changed. */
   onDescriptionChanged(): void;
@@ -159,6 +161,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
+    else if (output.type === "volumes-changed") options.onVolumesChanged?.();
     else if (output.type === "container-gone") {
       options.onContainerGone();
       void containerDns?.refresh(false);

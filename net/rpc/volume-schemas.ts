@@ -1,0 +1,22 @@
+/** The schemas of the RPCs that report and inspect a node's volumes (agent/inventory/DESIGN.md). */
+import { z } from "zod";
+import { VOLUMES_PER_NODE_MAX } from "../../core/objects/volume.ts";
+import { RECORDS_PER_NODE_MAX } from "../../core/volumes/reports.ts";
+import { count } from "./schemas.ts";
+
+/** The names that the `local` driver accepts. A volume is a directory, which limits the length. */
+export const volumeName = z.string().regex(/^[a-zA-Z0-9][\w.-]{0,254}$/);
+
+export const reportedVolume = z.object({
+  name: volumeName,
+  stack: z
+    .string()
+    .regex(/^[\w.-]{1,255}$/)
+    .exactOptional(),
+});
+
+export const volumeReport = z.object({
+  volumes: z.array(reportedVolume).max(VOLUMES_PER_NODE_MAX),
+  listedAfter: count,
+  truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
+});
