@@ -92,6 +92,7 @@ export function createEntryBuilder(
 ): (change: Change) => EventLogEntry | undefined {
   const loggedFailures = createRecent<true>(LOGGED_TASKS_MAX);
   const loggedRestartCounts = createRecent<number>(LOGGED_TASKS_MAX);
+  const loggedNotices = createRecent<true>(LOGGED_TASKS_MAX);
   const failures = createRecent<{ atMs: UnixMs; count: number }>(LOGGED_TASKS_MAX);
 
   const hostOf = ({ nodeId }: Task) => nodeId && (hostname(nodeId) ?? nodeId);
@@ -116,6 +117,14 @@ export function createEntryBuilder(
     const times = count === 1 ? "" : ` ${count} times`;
     const text = `restarted${times} by its node while no manager was reachable: ${why}`;
     return entryOf(task, atMs, text);
+  };
+
+  const noticeEntry = (task: Task): EventLogEntry | undefined => {
+    const { id, dataNotice, status, updatedAtMs } = task;
+    if (dataNotice === undefined || status.state !== "assigned" || loggedNotices.get(id))
+      return undefined;
+    loggedNotices.set(id, true);
+    return entryOf(task, updatedAtMs, dataNotice);
   };
 
   const failureEntry = (task: Task): EventLogEntry | undefined => {
@@ -145,7 +154,9 @@ export function createEntryBuilder(
     if (change.table === "task")
       return change.kind === "remove"
         ? undefined
-        : (failureEntry(change.object) ?? localRestartEntry(change.object));
+        : (failureEntry(change.object) ??
+            localRestartEntry(change.object) ??
+            noticeEntry(change.object));
     const { by } = change;
     if (change.table === "operation") return operationEntry(change);
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);

@@ -10,6 +10,8 @@ import { planReplicated } from "../orchestrator/replicated.ts";
 import { planScheduledRuns } from "../orchestrator/scheduled-runs.ts";
 import { planStackReaping } from "../orchestrator/stack-reaper.ts";
 import { planStandbyTasks } from "../orchestrator/standby-tasks.ts";
+import { planSuspension } from "../orchestrator/suspend-tasks.ts";
+import { planVolumeUsers } from "../orchestrator/volume-users.ts";
 import type { Planner } from "../store/plan.ts";
 import { planSchedule } from "../scheduler/schedule.ts";
 
@@ -20,6 +22,7 @@ import { planSchedule } from "../scheduler/schedule.ts";
  */
 export const PLANNERS: readonly Planner[] = [
   planReaping,
+  planSuspension,
   planConstraintEnforcement,
   planReplicated,
   planGlobal,
@@ -28,6 +31,7 @@ export const PLANNERS: readonly Planner[] = [
   planStandbyTasks,
   planAllocation,
   planSchedule,
+  planVolumeUsers,
   planDetachment,
   planStackReaping,
   planOperationReaping,

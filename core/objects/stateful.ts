@@ -7,6 +7,8 @@
  *   services with shared storage. The default, `never`, leaves that to the user.
  * - `shoal.stateful.order=parallel` creates all slots at once. By default (`ordered`), each slot is created once the
  *   lower ones are running.
+ * - `shoal.stateful.on-node-removal=wait` keeps a slot pending when its node is removed, until a user moves or restores
+ *   it. By default (`reschedule`), the slot starts on another node.
  *
  * core/placement/stateful.ts implements the rules.
  */
@@ -28,16 +30,22 @@ export type SlotRecord = {
   nodeId?: NodeId;
   /** The slot's addresses by overlay network, without prefix length. */
   addresses?: Record<NetworkId, string>;
+  /** True after `shoal slots stop`. The slot's next task stays pending. */
+  isStopped?: true;
+  /** True if a user pinned the slot before its first start, so that it still waits for its turn in an ordered start. */
+  isNew?: true;
 };
 
 export const STATEFUL_LABEL = "shoal.stateful";
 export const REPLACE_AFTER_LABEL = "shoal.stateful.replace-after";
 export const ORDER_LABEL = "shoal.stateful.order";
+export const ON_NODE_REMOVAL_LABEL = "shoal.stateful.on-node-removal";
 /** All labels of stateful services. The API rejects other labels with the same prefix. */
 export const STATEFUL_LABELS: readonly string[] = [
   STATEFUL_LABEL,
   REPLACE_AFTER_LABEL,
   ORDER_LABEL,
+  ON_NODE_REMOVAL_LABEL,
 ];
 
 /** The maximum length of a slot's name, which is both a DNS label and a hostname. */
@@ -59,6 +67,15 @@ export function replaceAfterMs(labels: Labels | undefined): number {
 /** Reports whether a stateful service starts its slots in order, each once all lower-numbered slots are running. */
 export function isOrdered(labels: Labels | undefined): boolean {
   return labels?.[ORDER_LABEL] !== "parallel";
+}
+
+/** Reports whether a slot stays pinned to a node that has been removed. */
+export function waitsForRemovedNode(labels: Labels | undefined): boolean {
+  return labels?.[ON_NODE_REMOVAL_LABEL] === "wait";
+}
+
+export function isSlotStopped({ spec, slots }: Service, slot: number): boolean {
+  return slots?.[slot]?.isStopped === true && isStateful(spec);
 }
 
 /** Returns a stateful task's DNS name and hostname, `<service>-<slot>`, or undefined for other tasks. */
@@ -116,8 +133,12 @@ export function statefulProblem(spec: ServiceSpec): string | undefined {
   if (order !== undefined && order !== "parallel" && order !== "ordered") {
     return `label ${ORDER_LABEL}: "${order}" is not a valid order: use ordered or parallel`;
   }
+  const onRemoval = labels[ON_NODE_REMOVAL_LABEL];
+  if (onRemoval !== undefined && onRemoval !== "wait" && onRemoval !== "reschedule") {
+    return `label ${ON_NODE_REMOVAL_LABEL}: "${onRemoval}" is not valid: use wait or reschedule`;
+  }
   if (value === "true") return shapeProblem(spec);
-  const [other] = [REPLACE_AFTER_LABEL, ORDER_LABEL].filter((label) => label in labels);
+  const [other] = STATEFUL_LABELS.filter((label) => label in labels);
   if (other === undefined) return undefined;
   return `label ${other} applies only to stateful services: add ${STATEFUL_LABEL}=true, or remove the label`;
 }

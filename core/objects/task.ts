@@ -255,6 +255,10 @@ export type Task = ObjectMeta & {
    * not move (orchestrator/successor-node.ts).
    */
   isPinned?: true;
+  /** True if an operation or `shoal slots stop` stopped the task. It is replaced whatever the restart policy says. */
+  isSuspended?: true;
+  /** The scheduler's warning that the task starts away from its data, or next to another writer. */
+  dataNotice?: string;
   /**
    * The cluster's default log driver when the task was created. Set only if the service specifies no log driver.
    * Source: SwarmKit, NewTask.

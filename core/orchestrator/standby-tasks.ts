@@ -7,11 +7,13 @@
  */
 import { newId, type NodeId } from "../ids.ts";
 import { isScheduled } from "../objects/job-schedule.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { completionsOf, type Service } from "../objects/service.ts";
 import { isStandbyRunning } from "../objects/standby.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { stopsAfterMs } from "../objects/when-silent.ts";
+import { findDataPlaces } from "../placement/data-places.ts";
 import { failedFilter, requirementsOf } from "../placement/filters.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import { type NodeInfo, observeNodes } from "../placement/node-info.ts";
@@ -27,6 +29,7 @@ import { compareTasks, newTaskFields, shouldRun } from "../placement/slot.ts";
 import { clusterLevel, nodeLevel, STANDBY_TASKS_LEVEL } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
+import { nextTaskOf } from "../volumes/task-volumes.ts";
 
 export const STANDBYS_PER_SLOT = 3;
 /** Larger replicated jobs get no standby tasks, because each one takes a container and an address per network. */
@@ -85,6 +88,7 @@ function isUsable(draft: PlanDraft, service: Service, task: Task): boolean {
   if (!node || nodeLevel(node) < STANDBY_TASKS_LEVEL) return false;
   if (task.specVersion !== service.specVersion || nodeFit(service, node) === "barred") return false;
   if (node.spec.Availability === "pause") return false;
+  if (!dataFilter(draft.view, service, task.slot)(node.id)) return false;
   if (!isTaskDead(task.status.state)) return true;
   const retryAtMs = waitDeadline(draft, task.updatedAtMs, RETRY_AFTER_MS);
   if (retryAtMs <= draft.nowMs) return false;
@@ -123,10 +127,11 @@ function planSlot(
   let missing = wanted - counted.length;
   if (missing <= 0) return;
   const holders = new Set(standbys.map(({ nodeId }) => nodeId));
+  const holdsData = dataFilter(view, service, slot);
   const candidates = view
     .nodes()
     .filter((node) => !holders.has(node.id) && nodeLevel(node) >= STANDBY_TASKS_LEVEL)
-    .filter((node) => nodeFit(service, node) === "open");
+    .filter((node) => nodeFit(service, node) === "open" && holdsData(node.id));
   const template = {
     ...newTaskFields(draft, service),
     slot,
@@ -142,6 +147,17 @@ function planSlot(
     const object = { ...template, id: newId(draft.random), nodeId: node.id };
     draft.actions.push({ type: "create", table: "task", object });
   }
+}
+
+/**
+ * Returns a filter for the nodes that hold the slot's data. Elsewhere, a standby task would create an empty volume and
+ * run on it unannounced. A global job has its own volume on each node.
+ */
+function dataFilter(view: ClusterView, service: Service, slot: number): (id: NodeId) => boolean {
+  if (slot === 0 || localVolumeMounts(service.spec.TaskTemplate).length === 0) return () => true;
+  const places = findDataPlaces(view).of(nextTaskOf(service, slot));
+  const best = places.filter(({ kind }) => kind === places[0]?.kind);
+  return (id) => best.some(({ nodeId }) => nodeId === id);
 }
 
 function leastLoadedFirst(view: ClusterView, nodes: readonly NodeObject[]): NodeObject[] {

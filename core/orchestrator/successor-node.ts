@@ -14,7 +14,7 @@ import type { TaskView } from "../store/view.ts";
  */
 export function successorNode(view: TaskView, service: Service, task: Task): NodeId | undefined {
   const node = view.node(task.nodeId ?? "");
-  if (!node || task.slot === 0 || isStateful(service.spec)) return undefined;
+  if (!node || task.slot === 0 || task.isSuspended || isStateful(service.spec)) return undefined;
   const { state, isInterrupted } = task.status;
   const isShutDown = shutdownPhaseOf(node) !== undefined;
   // A node that went down without a shutdown has failed, and its tasks move as usual.

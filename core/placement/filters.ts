@@ -10,6 +10,7 @@ import { logDriverOf, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "./constraint.ts";
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
+import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
 
 /** A task's requirements for a node. */
 export type TaskRequirements = {
@@ -26,6 +27,8 @@ export type TaskRequirements = {
   replaces: TaskId | undefined;
   /** True if the task is attached to an encrypted network. */
   isEncrypted: boolean;
+  /** Returns why the task must not use a node's copies of its volumes. Undefined if the task has no local volumes. */
+  volumeObstacle: ((node: NodeObject) => VolumeObstacle | undefined) | undefined;
 };
 
 export type Platform = { Architecture?: string; OS?: string };
@@ -38,7 +41,7 @@ export type Filter = {
 };
 
 /** Extracts a task's requirements, so that they are parsed once instead of once per node. */
-export function requirementsOf(task: Task, view: Pick<ClusterView, "network">): TaskRequirements {
+export function requirementsOf(task: Task, view: ClusterView): TaskRequirements {
   const placement = task.spec.Placement;
   return {
     serviceId: task.serviceId,
@@ -49,6 +52,7 @@ export function requirementsOf(task: Task, view: Pick<ClusterView, "network">): 
     hostPorts: hostPortsOf(task),
     maxReplicas: placement?.MaxReplicas ?? 0,
     replaces: task.replaces,
+    volumeObstacle: volumeObstacles(view, task),
     isEncrypted: (task.networks ?? []).some(({ networkId }) => {
       const network = view.network(networkId);
       return network !== undefined && isEncrypted(network);
@@ -116,6 +120,11 @@ export const FILTERS: readonly Filter[] = [
       requirements.maxReplicas === 0 ||
       countOtherReplicas(requirements, info) < requirements.maxReplicas,
     explain: () => "max replicas per node limit exceed",
+  },
+  {
+    name: "volume",
+    check: ({ volumeObstacle }, { node }) => volumeObstacle?.(node) === undefined,
+    explain: (count) => `volume is stale or locked on ${nodes(count)}`,
   },
 ];
 

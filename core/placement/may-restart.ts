@@ -23,6 +23,7 @@ export function mayRestart(
   task: Task,
   history: readonly Task[],
 ): boolean {
+  if (task.isSuspended) return true;
   const condition = policy?.Condition ?? "any";
   if (condition === "none") return false;
   // A job's task is never restarted after it has completed, so for jobs the condition `any` behaves like `on-failure`.

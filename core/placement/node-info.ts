@@ -222,3 +222,19 @@ export function namesOf(node: NodeObject): Map<string, string[]> {
   }
   return names;
 }
+
+/** Returns the node as it would be once the task has stopped. */
+export function withoutTask(info: NodeInfo, task: Task): NodeInfo {
+  const free = new Map(info.free);
+  for (const [kind, amount] of reservationsOf(task.spec)) {
+    free.set(kind, (free.get(kind) ?? 0) + amount);
+  }
+  const isCounted = shouldRun(task) && !info.replaced.has(task.id);
+  const count = (info.countByService.get(task.serviceId) ?? 0) - (isCounted ? 1 : 0);
+  return {
+    ...info,
+    free,
+    hostPorts: info.hostPorts.difference(new Set(hostPortsOf(task))),
+    countByService: new Map(info.countByService).set(task.serviceId, count),
+  };
+}

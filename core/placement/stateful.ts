@@ -2,8 +2,9 @@
  * Tracks the node and IP addresses to which each slot (replica) of a stateful service is pinned. See
  * objects/stateful.ts for the labels.
  *
- * 1. A slot is pinned to the node of its first task. That changes only if the node is removed, the node is down for
- *    longer than `shoal.stateful.replace-after`, or a user moves the slot.
+ * 1. A slot is pinned to the node of its first task or, if an earlier service of the same name left its volumes, to
+ *    their node. That changes only if the node is removed, the node is down for longer than
+ *    `shoal.stateful.replace-after`, or a user moves the slot.
  * 2. `Service.slots` is written after the tasks have been scheduled. Until then, the same values are derived from the
  *    tasks (`pinnedNodeOf`, `addressesOf`), so a lost or late write is harmless.
  * 3. If a task runs on a node other than the one stored in `Service.slots`, it is moved back to the stored node.
@@ -17,10 +18,17 @@ import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import { replicasOf, type Service } from "../objects/service.ts";
-import { isStateful, replaceAfterMs, type SlotRecord } from "../objects/stateful.ts";
+import {
+  isStateful,
+  replaceAfterMs,
+  type SlotRecord,
+  waitsForRemovedNode,
+} from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import { holdsAddresses } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+import { nextTaskOf } from "../volumes/task-volumes.ts";
+import { findDataPlaces } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { compareTasks, shouldRun, type Slot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
@@ -34,7 +42,10 @@ export function pinnedNodeOf(
 ): NodeId | undefined {
   if (!isStateful(service.spec)) return undefined;
   const record = service.slots?.[slotNumber];
-  const nodeId = record ? record.nodeId : lastNodeOf(view, tasksOf(view, service, slotNumber));
+  const nodeId = record
+    ? record.nodeId
+    : (lastNodeOf(view, tasksOf(view, service, slotNumber)) ??
+      findDataPlaces(view).own(nextTaskOf(service, slotNumber))[0]?.nodeId);
   if (nodeId === undefined || isUnpinnedFrom(view, service, nodeId, nowMs)) return undefined;
   return nodeId;
 }
@@ -92,7 +103,7 @@ function isUnpinnedFrom(
   nowMs: UnixMs,
 ): boolean {
   const node = view.node(nodeId);
-  if (node === undefined) return true;
+  if (node === undefined) return !waitsForRemovedNode(service.spec.Labels);
   return isOutOfService(view, service, node) && nowMs >= unpinAtMs(view, service, node);
 }
 
@@ -177,16 +188,20 @@ function slotRecordOf(
   // stopped, or were created before the service became stateful.
   const sourceTasks = record ? activeTasks.filter((task) => task.nodeId === nodeId) : tasks;
   const addresses = addressesIn(view, sourceTasks);
-  return makeSlotRecord(nodeId, { ...record?.addresses, ...addresses });
+  const { isNew, ...flags } = record ?? {};
+  const kept = isNew && sourceTasks.length === 0 ? { ...flags, isNew } : flags;
+  return makeSlotRecord({ ...kept, nodeId }, { ...record?.addresses, ...addresses });
 }
 
 function makeSlotRecord(
-  nodeId: NodeId | undefined,
+  { nodeId, isStopped, isNew }: Omit<SlotRecord, "nodeId"> & { nodeId?: NodeId | undefined },
   addresses: Record<NetworkId, string>,
 ): SlotRecord {
   return {
     ...(nodeId === undefined ? {} : { nodeId }),
     ...(Object.keys(addresses).length > 0 ? { addresses } : {}),
+    ...(isStopped ? { isStopped } : {}),
+    ...(isNew ? { isNew } : {}),
   };
 }
 
@@ -197,10 +212,11 @@ function makeSlotRecord(
 function withoutUnusedNetworks(view: ClusterView, service: Service): Record<number, SlotRecord> {
   const pruned: Record<number, SlotRecord> = {};
   const usedNetworkIds = networksOf(view, service);
-  for (const [number, { nodeId, addresses = {} }] of Object.entries(service.slots ?? {})) {
+  for (const [number, record] of Object.entries(service.slots ?? {})) {
+    const { addresses = {} } = record;
     const rest = Object.entries(addresses).filter(([networkId]) => usedNetworkIds.has(networkId));
     if (rest.length === Object.keys(addresses).length) continue;
-    pruned[Number(number)] = makeSlotRecord(nodeId, Object.fromEntries(rest));
+    pruned[Number(number)] = makeSlotRecord(record, Object.fromEntries(rest));
   }
   return pruned;
 }

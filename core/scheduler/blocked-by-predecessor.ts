@@ -4,8 +4,9 @@
  */
 import type { NodeId } from "../ids.ts";
 import type { Task } from "../objects/task.ts";
+import { findDataPlaces } from "../placement/data-places.ts";
 import { failedFilter, requirementsOf } from "../placement/filters.ts";
-import { hostPortsOf, type NodeInfo, reservationsOf } from "../placement/node-info.ts";
+import { type NodeInfo, withoutTask } from "../placement/node-info.ts";
 import type { PlanInput } from "../store/plan.ts";
 import { observeCapacity } from "./reserved-capacity.ts";
 
@@ -29,22 +30,13 @@ export function isBlockedByPredecessor(plan: PlanInput, replacement: Task, oldTa
   const oldNode = infos.get(oldTask.nodeId ?? "");
   if (!oldNode || (replacement.nodeId ?? oldTask.nodeId) !== oldTask.nodeId) return false;
   const requirements = requirementsOf(replacement, plan.view);
-  const candidates = replacement.nodeId === undefined ? [...infos.values()] : [oldNode];
+  // The scheduler waits for the node that holds the slot's data, even if other nodes have room.
+  const isBound =
+    replacement.nodeId !== undefined ||
+    findDataPlaces(plan.view)
+      .own(replacement)
+      .some(({ nodeId }) => nodeId === oldTask.nodeId);
+  const candidates = isBound ? [oldNode] : [...infos.values()];
   if (candidates.some((info) => !failedFilter(requirements, info))) return false;
   return failedFilter(requirements, withoutTask(oldNode, oldTask)) === undefined;
-}
-
-function withoutTask(info: NodeInfo, task: Task): NodeInfo {
-  const free = new Map(info.free);
-  for (const [kind, amount] of reservationsOf(task.spec)) {
-    free.set(kind, (free.get(kind) ?? 0) + amount);
-  }
-  const isCounted = !info.replaced.has(task.id);
-  const count = (info.countByService.get(task.serviceId) ?? 0) - (isCounted ? 1 : 0);
-  return {
-    ...info,
-    free,
-    hostPorts: info.hostPorts.difference(new Set(hostPortsOf(task))),
-    countByService: new Map(info.countByService).set(task.serviceId, count),
-  };
 }

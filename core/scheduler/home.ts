@@ -19,6 +19,15 @@ export function explainReturnNode(task: Task, node: NodeObject, failed: Filter):
   return `waiting for its previous node ${nameOf(node)}, which ${describeProblem(task, node, failed)}, or drain that node to move the task without its data`;
 }
 
+/** Explains why a slot waits although its node is gone (`shoal.stateful.on-node-removal=wait`). */
+export function explainRemovedNode({ serviceName, slot }: Task): string {
+  return `the node of slot ${slot} was removed: restore its volumes on another node (shoal volume restore), or start the slot without its data (${moveCommand(serviceName, slot)})`;
+}
+
+export function explainStoppedSlot({ serviceName, slot }: Task): string {
+  return `slot ${slot} is stopped: start it with shoal slots start ${serviceName} ${slot}`;
+}
+
 /** Returns the node's name for the scheduler's messages. */
 export function nameOf(node: NodeObject): string {
   return node.description?.Hostname || node.id;

@@ -3,13 +3,16 @@
  *
  * Tasks of one service version are scheduled together: the filters run once per node, and each task then goes to the
  * best remaining node (spread.ts). Tasks that wait for dependencies are skipped (placement/start-order.ts). For a
- * global task or a pinned stateful slot, only its own node is checked. An unschedulable task stays pending, with the
- * reason in `status.err`. Running tasks are never rebalanced.
+ * global task or a pinned stateful slot, only its own node is checked. A task with local volumes goes to its data if it
+ * can (near-data.ts). An unschedulable task stays pending, with the reason in `status.err`.
  *
  * Cost: O(groups × nodes) filter checks and O(tasks × log nodes) comparisons. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
 import type { Task } from "../objects/task.ts";
+import { isSlotStopped } from "../objects/stateful.ts";
+import { dataNotice } from "../placement/data-notice.ts";
+import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
@@ -22,15 +25,24 @@ import {
   type TaskRequirements,
   requirementsOf,
 } from "../placement/filters.ts";
-import { explainPinnedNode, explainReturnNode } from "./home.ts";
+import { volumesOf } from "../volumes/task-volumes.ts";
+import {
+  explainPinnedNode,
+  explainRemovedNode,
+  explainReturnNode,
+  explainStoppedSlot,
+} from "./home.ts";
+import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
 import { buildTree, type Candidate, choose, place } from "./spread.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
 
+type Draft = PlanDraft & { places: DataPlaces };
+
 export const planSchedule: Planner = (input) => {
-  const draft = openDraft(input);
+  const draft = { ...openDraft(input), places: findDataPlaces(input.view) };
   const pending = input.view
     .tasks()
     .filter((task) => task.status.state === "pending" && shouldRun(task))
@@ -45,7 +57,8 @@ export const planSchedule: Planner = (input) => {
     if (service && !waits.has(service.id)) {
       waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
     }
-    const wait = waits.get(task.serviceId);
+    const isStopped = service && isSlotStopped(service, task.slot);
+    const wait = isStopped ? explainStoppedSlot(task) : waits.get(task.serviceId);
     if (wait !== undefined) {
       markUnschedulable(draft, task, wait);
       continue;
@@ -55,21 +68,25 @@ export const planSchedule: Planner = (input) => {
       continue;
     }
     const pinnedNodeId = service && pinnedNodeOf(input.view, service, task.slot, input.nowMs);
-    const pinnedNode = pinnedNodeId === undefined ? undefined : infos.get(pinnedNodeId);
-    if (pinnedNode) {
-      placeOnPinnedNode(draft, task, pinnedNode);
+    if (pinnedNodeId !== undefined) {
+      placeOnPinnedNode(draft, task, infos.get(pinnedNodeId));
       continue;
     }
-    // With a per-node replica limit, the suitable nodes depend on which old task is being replaced, so include that
-    // task in the grouping key.
-    const replacesSuffix = task.spec.Placement?.MaxReplicas ? `/${task.replaces ?? ""}` : "";
-    const key = `${failureKey(task.serviceId, task.specVersion)}${replacesSuffix}`;
+    // A task that has data of its own goes first, before other tasks take the capacity of its node.
+    const isJob = task.jobIteration !== undefined;
+    if (!isJob && placeNearData(draft, task, infos, draft.places.own(task))) continue;
+    const key = groupKey(draft, task);
     const group = groups.get(key);
     if (group) group.push(task);
     else groups.set(key, [task]);
   }
   const allNodes = [...infos.values()];
-  const unscheduled = [...groups.values()].map((group) => placeGroup(draft, group, allNodes));
+  const unscheduled = [...groups.values()].flatMap((group) => {
+    const [first, ...rest] = group.filter(
+      (task) => !placeNearData(draft, task, infos, draft.places.of(task)),
+    );
+    return first ? [placeGroup(draft, [first, ...rest], allNodes)] : [];
+  });
   // Build the failure messages last, so that they account for the capacity taken by all tasks scheduled in this run.
   for (const { requirements, tasks } of unscheduled) {
     if (tasks.length === 0) continue;
@@ -79,7 +96,31 @@ export const planSchedule: Planner = (input) => {
   return closeDraft(draft);
 };
 
-function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): void {
+/** Returns a key that is equal for tasks to which the filters give the same results. */
+function groupKey({ view }: Draft, task: Task): string {
+  // With a per-node replica limit, the suitable nodes depend on which old task is being replaced.
+  const replaces = task.spec.Placement?.MaxReplicas ? (task.replaces ?? "") : "";
+  // Each slot can have its own volume names, and a known volume can be stale or fenced on some nodes.
+  const known = volumesOf(task).filter(({ name }) => view.volumesByName(name).length > 0);
+  const names = known.map(({ name }) => name).join();
+  return `${failureKey(task.serviceId, task.specVersion)}/${replaces}/${names}`;
+}
+
+/** Returns true if the task was assigned to one of `places`, or has to wait for one. */
+function placeNearData(
+  draft: Draft,
+  task: Task,
+  infos: ReadonlyMap<string, NodeInfo>,
+  places: readonly Place[],
+): boolean {
+  const choice = chooseNearData(draft.view, infos, task, places);
+  if (!choice) return false;
+  if ("wait" in choice) markUnschedulable(draft, task, choice.wait);
+  else assign(draft, task, choice.info, "scheduler assigned task to the node of its volume");
+  return true;
+}
+
+function confirmNode(draft: Draft, task: Task, info: NodeInfo | undefined): void {
   const failed =
     info === undefined ? undefined : failedFilter(requirementsOf(task, draft.view), info);
   if (info === undefined || failed !== undefined) {
@@ -93,18 +134,24 @@ function confirmNode(draft: PlanDraft, task: Task, info: NodeInfo | undefined): 
   assign(draft, task, info, "scheduler confirmed task can run on preassigned node");
 }
 
-function placeOnPinnedNode(draft: PlanDraft, task: Task, pinnedNode: NodeInfo): void {
+function placeOnPinnedNode(draft: Draft, task: Task, pinnedNode: NodeInfo | undefined): void {
+  if (!pinnedNode) return markUnschedulable(draft, task, explainRemovedNode(task));
   const restoreReservation = releaseSlotReservation(pinnedNode, task);
-  const failed = failedFilter(requirementsOf(task, draft.view), pinnedNode);
+  const requirements = requirementsOf(task, draft.view);
+  const failed = failedFilter(requirements, pinnedNode);
   if (!failed)
     return assign(draft, task, pinnedNode, "scheduler assigned task to the slot's pinned node");
   restoreReservation();
-  markUnschedulable(draft, task, explainPinnedNode(task, pinnedNode.node, failed));
+  const obstacle = requirements.volumeObstacle?.(pinnedNode.node);
+  const reason = obstacle
+    ? `${obstacle.text}: ${obstacle.fix}`
+    : explainPinnedNode(task, pinnedNode.node, failed);
+  markUnschedulable(draft, task, reason);
 }
 
 /** Schedules a group of equivalent tasks, and returns the ones that no node can take. */
 function placeGroup(
-  draft: PlanDraft,
+  draft: Draft,
   group: readonly [Task, ...Task[]],
   infos: readonly NodeInfo[],
 ): { requirements: TaskRequirements; tasks: Task[] } {
@@ -154,18 +201,21 @@ function countFailures(
   return counts;
 }
 
-function assign(draft: PlanDraft, task: Task, info: NodeInfo, message: string): void {
+function assign(draft: Draft, task: Task, info: NodeInfo, message: string): void {
   const genericResources = takeGenericResources(info, task);
   const resourceField = genericResources.length > 0 ? { genericResources } : {};
   if (!task.isStandby) occupy(draft.view, info, { ...task, ...resourceField });
+  const notice = dataNotice(draft.view, draft.places, task, info.node);
+  if (!task.isStandby) draft.places.add(task, info.node.id);
   updateTask(draft, task, {
     nodeId: info.node.id,
     ...resourceField,
+    ...(notice === undefined ? {} : { dataNotice: notice }),
     status: { state: "assigned", atMs: draft.nowMs, message },
   });
 }
 
-function markUnschedulable(draft: PlanDraft, task: Task, err: string): void {
+function markUnschedulable(draft: Draft, task: Task, err: string): void {
   draft.reasons.push({ objectId: task.id, message: err });
   if (task.status.err === err) return;
   updateTask(draft, task, {

@@ -12,6 +12,8 @@ import { describeOutage, engineOutageOf, outageRemedy } from "../objects/engine-
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isTaskDead, type Task, taskName } from "../objects/task.ts";
+import { isSlotStopped } from "../objects/stateful.ts";
+import { findDataPlaces } from "../placement/data-places.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { attributeOf, type Constraint, satisfiesAll } from "../placement/constraint.ts";
@@ -23,6 +25,7 @@ import {
   requirementsOf,
 } from "../placement/filters.ts";
 import { moveCommand, nameOf } from "./home.ts";
+import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import {
   capacityOf,
@@ -47,13 +50,18 @@ export type NodeVerdict = {
 
 /**
  * Explains for each node whether it can run the task. The nodes whose problems are easiest to fix come first. If the
- * task is bound to one node (a global task or a pinned stateful task), only that node is returned.
+ * task is bound to one node (it is global, pinned or waiting for its data), only that node is returned.
  */
 export function verdictsOn(view: ClusterView, task: Task, nowMs: UnixMs): NodeVerdict[] {
   const service = view.service(task.serviceId);
   const pinnedNodeId = service && pinnedNodeOf(view, service, task.slot, nowMs);
-  const boundId = task.nodeId ?? pinnedNodeId;
-  const infos = [...observeCapacity(view, nowMs).values()];
+  if (service && isSlotStopped(service, task.slot)) return [];
+  const capacity = observeCapacity(view, nowMs);
+  const places = task.slot === 0 ? [] : findDataPlaces(view).of(task);
+  const nearData = chooseNearData(view, capacity, task, places);
+  const awaitedId = nearData && "wait" in nearData ? nearData.nodeId : undefined;
+  const boundId = task.nodeId ?? pinnedNodeId ?? awaitedId;
+  const infos = [...capacity.values()];
   const verdicts = evaluateNodes(
     view,
     task,
@@ -232,6 +240,10 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
           fix: `raise --replicas-max-per-node above ${requirements.maxReplicas}, or add a node`,
         },
       ];
+    case "volume": {
+      const obstacle = requirements.volumeObstacle?.(node);
+      return obstacle ? [{ filter, text: obstacle.text, fix: obstacle.fix }] : [];
+    }
     default:
       // This is the fallback for a filter that has no explanation yet.
       return [

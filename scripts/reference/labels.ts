@@ -74,6 +74,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Pins each replica to its node, and gives it a stable name and address",
     topic: "stateful",
   },
+  "shoal.stateful.on-node-removal": {
+    scope: "service",
+    values: "`reschedule` (default), `wait`",
+    description:
+      "Selects whether a replica starts elsewhere without its data when its node is removed",
+    topic: "stateful",
+  },
   "shoal.stateful.order": {
     scope: "service",
     values: "`ordered` (default), `parallel`",
@@ -143,6 +150,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "internal",
     setOn: "The engine's networks",
     description: "The ID of the cluster network that the local network implements",
+  },
+  "shoal.operation": {
+    scope: "internal",
+    setOn: "Jobs",
+    description: "The operation that runs the job",
   },
   "shoal.stack.id": {
     scope: "internal",

@@ -56,6 +56,8 @@ type Step = {
   after: ClusterObject | undefined;
   /** The existing service and its new spec. Present only if this change creates or updates a service. */
   service?: { before?: Service; spec: ServiceSpec };
+  /** True if the change only stops or starts slots, which is comparable to scaling. */
+  isSlotStop?: boolean;
 };
 
 /**
@@ -71,7 +73,7 @@ export function authorizeActions(
   const scope = caller.stacks && { view, actions, stacks: caller.stacks };
   for (const step of actions.map((action) => stepOf(view, action))) {
     const { type, table, name, service } = step;
-    const kind = service ? classifyUpdate(service) : "change";
+    const kind = step.isSlotStop ? "scale" : service ? classifyUpdate(service) : "change";
     const action = `${kind === "rollback" ? "rolling back" : ACTION_VERBS[type]} ${table} ${name}`;
     const requireRole = (needed: Access, detail = "") => {
       if (isAtLeast(caller.access, needed)) return;
@@ -128,7 +130,15 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
     "spec" in action.set ? (action.set as ClusterObject) : before;
   const existing = action.table === "service" ? view.service(id) : undefined;
   if (action.table !== "service" || !existing) return { ...step, after };
-  return { ...step, after, service: { before: existing, spec: action.set.spec ?? existing.spec } };
+  const service = { before: existing, spec: action.set.spec ?? existing.spec };
+  return { ...step, after, service, isSlotStop: onlyStopsSlots(existing, action.set) };
+}
+
+function onlyStopsSlots(before: Service, { slots, ...others }: Partial<Service>): boolean {
+  const pins = (records: Service["slots"] = {}) =>
+    Object.entries(records).map(([slot, record]) => ({ ...record, slot, isStopped: false }));
+  if (!slots || Object.keys(others).length > 0) return false;
+  return Bun.deepEquals(pins(before.slots), pins(slots));
 }
 
 function objectOf(view: ClusterView, table: TableName, id: string): ClusterObject | undefined {

@@ -1,4 +1,4 @@
-/** Routes that list, move and release the slots (replicas) of a stateful service. Each slot is pinned to a node. */
+/** Routes that list, move, stop and release the slots (replicas) of a stateful service. */
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { UnixMs } from "../../../core/ids.ts";
@@ -11,13 +11,17 @@ import {
   STATEFUL_LABEL,
 } from "../../../core/objects/stateful.ts";
 import { taskName } from "../../../core/objects/task.ts";
-import { shouldRun } from "../../../core/placement/slot.ts";
+import { volumeLock } from "../../../core/objects/operation.ts";
+import { mayStillRun, shouldRun } from "../../../core/placement/slot.ts";
 import { dependencyWaitOf } from "../../../core/placement/start-order.ts";
 import { desiredSlots } from "../../../core/placement/stateful.ts";
+import { volumeObstacles } from "../../../core/placement/volume-obstacles.ts";
 import { moveCommand } from "../../../core/scheduler/home.ts";
 import { moveVerdicts } from "../../../core/scheduler/why.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
+import { nextTaskOf, volumesOf } from "../../../core/volumes/task-volumes.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { proposeWithRetry } from "./context.ts";
 import { findNode, nodeName } from "../../specs/request/lookup.ts";
@@ -32,6 +36,8 @@ const moveSchema = z.strictObject({
 
 /** Maximum number of alternative nodes that an error suggests. */
 const NAMES_MAX = 3;
+/** The highest slot number that can be pinned before the service has that many replicas. */
+const NEW_SLOT_MAX = 1_000;
 
 export type SlotInfo = {
   Slot: number;
@@ -47,6 +53,10 @@ export type SlotInfo = {
    * later scale-up.
    */
   IsUsed: boolean;
+  /** True after `shoal slots stop`. */
+  IsStopped?: true;
+  /** True while a stopped slot's container may still be running. */
+  IsStopping?: true;
 };
 
 export const SLOT_ROUTES = [
@@ -100,16 +110,26 @@ export const SLOT_ROUTES = [
       await proposeWithRetry(context, () =>
         deps.read((view) => {
           const service = findStateful(view, c.req.param("id"));
-          const slot = parseSlot(service, c.req.param("slot"));
           const node = Node === "" ? undefined : findNode(view, Node);
+          // A slot can be pinned ahead of its first start. Next to running slots, an unknown number is probably a typo.
+          const mayBeNew = node !== undefined && (Force || replicasOf(service.spec) === 0);
+          const slot = parseSlot(service, c.req.param("slot"), mayBeNew);
           if (!node) refuseUnpinning(view, service, slot);
+          refuseMoveDuringOperation(view, service, slot);
+          if (node) refuseUnusableVolume(view, service, slot, node);
           if (!Force) refuseUnschedulableMove(view, { service, slot, node, nowMs: deps.nowMs() });
-          return setSlots(service, moveSlot(service, slot, node?.id));
+          const slots = moveSlot(service, slot, node?.id);
+          const hasRun = view.tasksByService(service.id).some((task) => task.slot === slot);
+          if (!hasRun && !service.slots?.[slot]) slots[slot] = { ...slots[slot], isNew: true };
+          return setSlots(service, slots);
         }),
       );
       return c.body(null, 200);
     },
   }),
+
+  stopRoute("stop", "Stop a slot's task. The slot keeps its node, volumes and addresses"),
+  stopRoute("start", "Start a slot that was stopped"),
 
   route({
     method: "DELETE",
@@ -141,6 +161,76 @@ export const SLOT_ROUTES = [
     },
   }),
 ];
+
+function stopRoute(action: "stop" | "start", summary: string) {
+  return route({
+    method: "POST",
+    path: `/shoal/v1/services/:id/slots/:slot/${action}`,
+    role: "run",
+    scope: "object",
+    openapi: {
+      operationId: `${action}Slot`,
+      summary,
+      params: { slot: { schema: { type: "integer" } } },
+      responses: {
+        200: "The request was recorded",
+        400: "The service is not stateful, or the slot has no node yet",
+        404: "No such service or slot",
+      },
+    },
+    handler: async (c, context) => {
+      await proposeWithRetry(context, () =>
+        context.deps.read((view) => {
+          const service = findStateful(view, c.req.param("id"));
+          const slot = parseSlot(service, c.req.param("slot"));
+          requireLevel(view, VOLUMES_LEVEL, `shoal slots ${action}`);
+          const { isStopped: _before, ...record } = service.slots?.[slot] ?? noNode(service, slot);
+          const next = action === "stop" ? { ...record, isStopped: true as const } : record;
+          return setSlots(service, { ...service.slots, [slot]: next });
+        }),
+      );
+      return c.body(null, 200);
+    },
+  });
+}
+
+function noNode({ spec }: Service, slot: number): never {
+  throw new ClusterError(
+    "failed-precondition",
+    `slot ${slot} of ${spec.Name} has not been placed on a node yet: pin it first (${moveCommand(spec.Name, slot)})`,
+  );
+}
+
+/** An operation that moves or restores the slot's volumes pins the slot itself when it ends. */
+function refuseMoveDuringOperation(view: ClusterView, service: Service, slot: number): void {
+  const nodeId = service.slots?.[slot]?.nodeId ?? "";
+  const locks = volumesOf(nextTaskOf(service, slot), view.node(nodeId)).map(({ name }) =>
+    volumeLock({ nodeId, name }),
+  );
+  const operation = view
+    .operations()
+    .find(({ state, locks: held }) => state === "running" && held.some((l) => locks.includes(l)));
+  if (!operation) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `slot ${slot} of ${service.spec.Name} cannot move during an operation on its volume: wait for it, or cancel it (shoal operation cancel ${operation.id})`,
+  );
+}
+
+/** Unlike a lack of capacity, a stale copy does not go away by waiting, so `Force` does not override this check. */
+function refuseUnusableVolume(
+  view: ClusterView,
+  service: Service,
+  slot: number,
+  node: NodeObject,
+): void {
+  const obstacle = volumeObstacles(view, nextTaskOf(service, slot))?.(node);
+  if (!obstacle || obstacle.isTemporary) return;
+  throw new ClusterError(
+    "failed-precondition",
+    `slot ${slot} of ${service.spec.Name} cannot move to ${nodeName(node)}: ${obstacle.text}. Add --with-data to bring the current data, or ${obstacle.fix}`,
+  );
+}
 
 function setSlots({ id, version }: Service, slots: NonNullable<Service["slots"]>): StoreAction {
   return { type: "update", table: "service", id, ifVersion: version, set: { slots } };
@@ -238,9 +328,10 @@ function refuseReleasing(view: ClusterView, service: Service, slot: number): voi
  * Parses a slot number of the service.
  * @throws {ClusterError} with code `not-found` if the service has no such slot.
  */
-function parseSlot(service: Service, text: string): number {
+function parseSlot(service: Service, text: string, mayBeNew = false): number {
   const slot = Number(text);
-  if (/^[1-9]\d{0,5}$/.test(text) && isKnown(service, slot)) return slot;
+  const isAllowed = isKnown(service, slot) || (mayBeNew && slot <= NEW_SLOT_MAX);
+  if (/^[1-9]\d{0,5}$/.test(text) && isAllowed) return slot;
   throw noSlot(service, text);
 }
 
@@ -259,11 +350,14 @@ function listSlots(view: ClusterView, service: Service): SlotInfo[] {
   const replicas = replicasOf(service.spec) ?? 0;
   const used = Array.from({ length: replicas }, (_, index) => index + 1);
   const remembered = Object.keys(service.slots ?? {}).map(Number);
-  const tasks = view.tasksByService(service.id).filter(shouldRun);
+  const all = view.tasksByService(service.id);
+  const tasks = all.filter(shouldRun);
   return [...new Set([...used, ...remembered])]
     .sort((a, b) => a - b)
     .map((slot): SlotInfo => {
-      const { nodeId, addresses = {} } = service.slots?.[slot] ?? {};
+      const { nodeId, addresses = {}, isStopped } = service.slots?.[slot] ?? {};
+      const isStopping =
+        isStopped && all.some((task) => task.slot === slot && mayStillRun(view, task, nodeId));
       const node = nodeId === undefined ? undefined : view.node(nodeId);
       const state = tasks.findLast((task) => task.slot === slot)?.status.state;
       return {
@@ -280,6 +374,8 @@ function listSlots(view: ClusterView, service: Service): SlotInfo[] {
         ),
         ...(state === undefined ? {} : { TaskState: state }),
         IsUsed: slot <= replicas,
+        ...(isStopped ? { IsStopped: true } : {}),
+        ...(isStopping ? { IsStopping: true } : {}),
       };
     });
 }

@@ -20,6 +20,7 @@ import { goTime } from "../../specs/request/go-values.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../specs/validate/partitioned-networks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
+import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../remote/find-container.ts";
 import { findScopedService, findScopedTask, scopedView } from "../authz/stack-scope.ts";
 import {
@@ -89,6 +90,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
       ...(service ? oomNotes(service, tasks) : []),
+      ...(service ? volumeNotes(view, service, activeTasks) : []),
       ...partitionNotes(view, activeTasks),
     ],
     pending: [

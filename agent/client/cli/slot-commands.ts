@@ -42,6 +42,28 @@ export function addSlotCommands(program: Command): void {
           await moveSlot(api, service, slot, flags);
         }),
     );
+  withEndpoint(slots.command("stop"))
+    .description(
+      "Stop one slot until it is started again; it keeps its node, volumes and addresses",
+    )
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { stopSlot } = await import("./slots.ts");
+        await stopSlot(api, service, slot);
+      }),
+    );
+  withEndpoint(slots.command("start"))
+    .description("Start a slot that was stopped")
+    .argument("<service>")
+    .argument("<slot>", "Slot number")
+    .action((service: string, slot: string, _flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { startSlot } = await import("./slots.ts");
+        await startSlot(api, service, slot);
+      }),
+    );
   withEndpoint(slots.command("forget"))
     .description(
       "After scaling a stateful service down, release the node pinning and IP addresses of a removed replica (slot)",

@@ -1,8 +1,12 @@
-/** `shoal slots`: lists, moves and releases slots, which are the numbered replicas of a stateful service. */
+/** `shoal slots`: lists, moves, stops and releases slots, which are the numbered replicas of a stateful service. */
+import { ClusterError } from "../../../core/errors.ts";
 import type { SlotInfo } from "../../api/routes/slots.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print } from "./print.ts";
 import { table } from "./table.ts";
+
+const POLL_MS = 250;
+const STOP_TIMEOUT_MS = 600_000;
 
 const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(service)}/slots`;
 const slotPath = (service: string, slot: string) =>
@@ -15,12 +19,43 @@ export async function listSlots(api: ApiClient, service: string): Promise<void> 
     slot.Name,
     slot.Node?.Hostname ?? "",
     slot.Node?.State ?? "",
-    slot.TaskState ?? (slot.IsUsed ? "" : "(scaled down)"),
+    taskText(slot),
     Object.entries(slot.Addresses)
       .map(([network, address]) => `${network} ${address}`)
       .join(", "),
   ]);
   print(table(["SLOT", "NODE", "NODE-STATE", "TASK", "ADDRESSES"], rows));
+}
+
+function taskText({ IsStopped, IsStopping, TaskState, IsUsed }: SlotInfo): string {
+  if (IsStopped) return IsStopping ? "stopping" : "stopped";
+  return TaskState ?? (IsUsed ? "" : "(scaled down)");
+}
+
+/** Stops a slot, and waits until its container has exited, so that its volume can be used next. */
+export async function stopSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(`${slotPath(service, slot)}/stop`, { method: "POST" });
+  const deadlineMs = performance.now() + STOP_TIMEOUT_MS;
+  for (;;) {
+    const slots = (await api.json(pathOf(service))) as SlotInfo[];
+    const info = slots.find(({ Slot }) => Slot === Number(slot));
+    if (!info?.IsStopping) break;
+    if (info.Node?.State === "down" || performance.now() > deadlineMs) {
+      throw new ClusterError(
+        "deadline",
+        `Slot ${slot} of ${service} is marked as stopped, but its node ${info.Node?.Hostname} (${info.Node?.State}) has not confirmed that the container exited: check with shoal slots ls ${service}`,
+      );
+    }
+    await Bun.sleep(POLL_MS);
+  }
+  print(
+    `Slot ${slot} of ${service} is stopped. Start it with: shoal slots start ${service} ${slot}`,
+  );
+}
+
+export async function startSlot(api: ApiClient, service: string, slot: string): Promise<void> {
+  await api.request(`${slotPath(service, slot)}/start`, { method: "POST" });
+  print(`Slot ${slot} of ${service} is starting.`);
 }
 
 /** Moves one replica (`slot`) of a stateful service to `flags.node`, or to a node that the scheduler chooses. */

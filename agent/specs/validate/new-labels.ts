@@ -7,6 +7,7 @@ import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
+import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { requireLevel } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -17,6 +18,7 @@ const LEVELS: Record<string, number> = {
   [DOWN_AFTER_LABEL]: 2,
   [RESTART_HOLD_LABEL]: 2,
   [SITE_LABEL]: 2,
+  [ON_NODE_REMOVAL_LABEL]: 3,
 };
 
 /**

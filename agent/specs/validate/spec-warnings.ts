@@ -6,6 +6,7 @@ import { restartDelayMs } from "../../../core/placement/slot.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
+import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
 
 /** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
@@ -28,6 +29,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
       ? startIntervalWarning(view, container.Healthcheck.StartPeriod)
       : undefined,
     ...attachmentWarnings(view, spec),
+    ...volumeWarnings(view, spec),
     ...privilegeWarnings(container.Privileges),
     ...ownerWarnings(container),
     ...(container.Hosts ?? []).map(hostsWarning),

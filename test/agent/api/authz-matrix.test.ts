@@ -59,7 +59,11 @@ const RULES: [Access, Kind, string[]][] = [
   ],
   ["look", "network", ["GET /networks/:id"]],
   ["look", "container", ["GET /containers/:id/{json,logs,top,stats}"]],
-  ["run", "object", ["POST /services/:id/update"]],
+  [
+    "run",
+    "object",
+    ["POST /services/:id/update", "POST /shoal/v1/services/:id/slots/:id/{stop,start}"],
+  ],
   [
     "steer",
     "shared",

@@ -132,6 +132,7 @@ describe("verdictsOn()", () => {
       "platform",
       "host-port",
       "max-replicas",
+      "volume",
     ]);
   });
 });

@@ -34,9 +34,9 @@ test("slots are listed with their nodes and addresses, including scaled-down slo
 test("a slot can be pinned to a node and unpinned", async () => {
   expect((await move("db/slots/1", { Node: NODE_ID })).status).toBe(200);
   const homes = () => lab.ports.rows.serviceByName("db")?.slots;
-  expect(homes()).toEqual({ 1: { nodeId: NODE_ID } });
+  expect(homes()).toEqual({ 1: { nodeId: NODE_ID, isNew: true } });
   expect((await move("db/slots/1")).status).toBe(200);
-  expect(homes()).toEqual({ 1: {} });
+  expect(homes()).toEqual({ 1: { isNew: true } });
 });
 
 test("a move to an unsuitable node is rejected, and so is unpinning a running slot", async () => {

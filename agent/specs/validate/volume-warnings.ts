@@ -1,0 +1,80 @@
+/** Warns if the tasks of a new or updated service would miss their data, or share it with a second writer. */
+import type { UnixMs } from "../../../core/ids.ts";
+import { localVolumeMounts } from "../../../core/objects/local-data.ts";
+import { replicasOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { isStateful } from "../../../core/objects/stateful.ts";
+import { holderName } from "../../../core/placement/data-notice.ts";
+import { findDataPlaces, type Place } from "../../../core/placement/data-places.ts";
+import { failedFilter, requirementsOf } from "../../../core/placement/filters.ts";
+import { observeNodes } from "../../../core/placement/node-info.ts";
+import { pinnedNodeOf } from "../../../core/placement/stateful.ts";
+import { hypotheticalTask } from "../../../core/scheduler/why.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+
+/** Only this many slots are checked, and only WARNINGS_MAX are reported. The scheduler announces every task. */
+const SLOTS_MAX = 100;
+const WARNINGS_MAX = 5;
+
+export function volumeWarnings(view: ClusterView, spec: ServiceSpec): string[] {
+  const replicas = replicasOf(spec);
+  const mounts = localVolumeMounts(spec.TaskTemplate);
+  const writable = mounts.find(({ isWritable }) => isWritable);
+  const warnings =
+    replicas !== undefined && mounts.length > 0 ? missedData(view, spec, replicas) : [];
+  if (
+    writable &&
+    [spec.UpdateConfig, spec.RollbackConfig].some((c) => c?.Order === "start-first")
+  ) {
+    warnings.push(
+      `with the order start-first, the old and the new task write to volume ${writable.name} at the same time: use stop-first unless the application supports that`,
+    );
+  }
+  return warnings;
+}
+
+function missedData(view: ClusterView, spec: ServiceSpec, replicas: number): string[] {
+  // The time matters only for recent failures and for `replace-after`, and the warning is the same either way.
+  const nowMs: UnixMs = 0;
+  const blank = { id: "", version: 0, createdAtMs: 0, updatedAtMs: 0, specVersion: 0 };
+  const service: Service = { ...(view.serviceByName(spec.Name) ?? blank), spec };
+  const dataPlaces = findDataPlaces(view);
+  const slots = Array.from({ length: Math.min(replicas, SLOTS_MAX) }, (_, index) => index + 1);
+  const placed = slots.flatMap((slot) => {
+    const task = hypotheticalTask(view, service, slot, nowMs);
+    const places = dataPlaces.of(task);
+    const [best] = places;
+    // Each of several replicas has its own copy, so only that copy counts as its data.
+    if (!best || (replicas > 1 && best.kind !== "own")) return [];
+    return [{ task, best, equals: places.filter(({ kind }) => kind === best.kind) }];
+  });
+  if (placed.length === 0) return [];
+
+  const infos = observeNodes(view, nowMs, ({ serviceName }) => serviceName !== spec.Name);
+  const warnings = placed.flatMap(({ task, best, equals }) => {
+    const requirements = requirementsOf(task, view);
+    const obstacleAt = ({ nodeId }: Place) => {
+      const info = infos.get(nodeId);
+      if (!info) return "is no longer in the cluster";
+      const { status, spec: nodeSpec } = info.node;
+      if (status.state === "down") return "is down";
+      if (nodeSpec.Availability !== "active")
+        return `has the availability ${nodeSpec.Availability}`;
+      // The scheduler waits for a node that is briefly unreachable, and for a volume that an operation has locked.
+      const node = { ...info.node, status: { ...status, state: "ready" as const } };
+      const failed = failedFilter(requirements, { ...info, node });
+      return failed && failed.name !== "volume" ? `fails the ${failed.name} filter` : undefined;
+    };
+    if (equals.some((place) => obstacleAt(place) === undefined)) return [];
+    const name = `${spec.Name}.${task.slot}`;
+    const cause = `volume ${best.name} is on ${holderName(view, best)}, which ${obstacleAt(best)}`;
+    const waits = isStateful(spec) && pinnedNodeOf(view, service, task.slot, nowMs) === best.nodeId;
+    const outcome = waits ? "stay pending" : "start without that data";
+    return [`${cause}, so a new task of ${name} will ${outcome} (see shoal help volumes)`];
+  });
+  const more = warnings.length - WARNINGS_MAX;
+  if (more <= 0) return warnings;
+  return [
+    ...warnings.slice(0, WARNINGS_MAX),
+    `${more} more slots cannot run next to their volumes`,
+  ];
+}

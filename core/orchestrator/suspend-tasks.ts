@@ -1,0 +1,44 @@
+/**
+ * Stops the tasks that must not run for now: tasks on a fenced or stale copy of a volume, and the tasks of a stopped
+ * slot. The orchestrators replace them whatever the restart policy says, and the scheduler keeps the replacements
+ * pending for as long as the reason lasts.
+ */
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { volumeId } from "../objects/volume.ts";
+import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { fencesOf, worksFor } from "../placement/volume-obstacles.ts";
+import type { Planner } from "../store/plan.ts";
+import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
+import { isSlotStopped } from "../objects/stateful.ts";
+
+export const planSuspension: Planner = (input) => {
+  const draft = openDraft(input);
+  const { view } = input;
+  const suspend = (task: Task) => {
+    if (!shouldRun(task) || draft.stoppedIds.has(task.id)) return;
+    if (task.isStandby) updateTask(draft, task, { desiredState: "remove" });
+    else updateTask(draft, task, { desiredState: "shutdown", isSuspended: true });
+  };
+
+  const fences = fencesOf(view);
+  const fenced = [...new Set(fences.values())].flatMap((operation) => operation.fenced);
+  for (const copy of [...fenced, ...view.volumes().filter(({ stale }) => stale)]) {
+    const operation = fences.get(volumeId(copy));
+    for (const task of writersOf(view, copy)) if (!worksFor(task, operation)) suspend(task);
+    // A pending task that is bound to this node for the sake of its data has to be free to follow that data.
+    for (const task of view.tasksByNode(copy.nodeId)) {
+      const isBound = task.isPinned && !taskStateAtLeast(task.status.state, "assigned");
+      if (isBound && volumesOf(task).some(({ name }) => name === copy.name)) suspend(task);
+    }
+  }
+  for (const service of view.services()) {
+    if (!service.slots) continue;
+    for (const task of view.tasksByService(service.id)) {
+      const { state } = task.status;
+      const isPlaced = taskStateAtLeast(state, "assigned") && !isTaskDead(state);
+      if (isPlaced && isSlotStopped(service, task.slot)) suspend(task);
+    }
+  }
+  return closeDraft(draft);
+};

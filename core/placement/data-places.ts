@@ -1,0 +1,161 @@
+/** Finds the nodes that hold a task's data, from the volume records and the tasks. See core/volumes/DESIGN.md. */
+import type { NodeId } from "../ids.ts";
+import { localVolumeMounts } from "../objects/local-data.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { type Volume, volumeId } from "../objects/volume.ts";
+import type { ClusterView } from "../store/view.ts";
+import { type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
+import { isDisconnected } from "./disconnected-tasks.ts";
+import { shouldRun } from "./slot.ts";
+
+/**
+ * How a copy relates to a slot:
+ * - `own`: the slot last ran on it.
+ * - `shared`: another service uses it.
+ * - `left`: the slot ran on it before it ran on another copy.
+ * - `unused`: no service is known to have used it.
+ */
+export type PlaceKind = "own" | "shared" | "left" | "unused";
+export type Place = { name: string; nodeId: NodeId; kind: PlaceKind };
+
+const SERVICE_ORDER: readonly PlaceKind[] = ["own", "shared", "left", "unused"];
+/** A job that shares a volume, such as a migration, works on the other service's data, wherever that is now. */
+const JOB_ORDER: readonly PlaceKind[] = ["shared", "own", "left", "unused"];
+
+export type DataPlaces = {
+  /** Returns the usable copies of the task's volumes, best first. It omits the copies of the service's other slots. */
+  of(task: VolumeTask): Place[];
+  /** Like `of`, but returns only the copies on which the slot last ran. */
+  own(task: VolumeTask): Place[];
+  /** Records an assignment that is not in the view yet, so that services which share a volume can follow it. */
+  add(task: VolumeTask, nodeId: NodeId): void;
+};
+
+/** Reports whether the task's container has been started. A stopped task does not show this, so it counts. */
+export function hasStarted({ status: { state, container } }: Task): boolean {
+  if (state === "shutdown" || state === "orphaned") return container !== undefined;
+  return taskStateAtLeast(state, "starting") && state !== "rejected";
+}
+
+/** Returns the task among `tasks` that wrote to its volumes last: a live task, or else the last one to end. */
+export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | undefined {
+  const rank = (task: Task) =>
+    Number(!isTaskDead(task.status.state) && !isDisconnected(view, task)) *
+    (1 + Number(shouldRun(task)));
+  return tasks
+    .filter(hasStarted)
+    .sort((a, b) => rank(a) - rank(b) || a.version - b.version)
+    .at(-1);
+}
+
+export function userKey({ serviceName, slot }: { serviceName: string; slot: number }): string {
+  return `${serviceName}/${slot}`;
+}
+
+/** The copies of one volume name that are not stale. */
+export type Copies = { all: Volume[]; byUser: Map<string, { copy: Volume; hasLeft: boolean }[]> };
+
+/** Returns a cached lookup of a volume's copies. It is valid while the view does not change. */
+export function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) => Copies {
+  const cache = new Map<string, Copies>();
+  return (name) =>
+    cache.getOrInsertComputed(name, () => {
+      const all = view.volumesByName(name).filter(({ stale }) => !stale);
+      const byUser: Copies["byUser"] = new Map();
+      for (const copy of all) {
+        for (const user of copy.users) {
+          byUser.getOrInsert(userKey(user), []).push({ copy, hasLeft: user.hasLeft === true });
+        }
+      }
+      return { all, byUser };
+    });
+}
+
+/** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
+export function findDataPlaces(view: ClusterView): DataPlaces {
+  const copiesOf = copyLookup(view);
+  const slotsByService = new Map<string, Map<number, Task[]>>();
+  /** For each volume name and service name, the nodes on which tasks that should run mount the volume. */
+  let mounted: Map<string, Map<string, Set<NodeId>>> | undefined;
+  /** For each volume name and service name, the places of the kinds `shared` and `unused`. */
+  const foreign = new Map<string, Map<string, Place[]>>();
+
+  const note = (task: VolumeTask, nodeId: NodeId) => {
+    // A global service has a copy on every node, which says nothing about where the data is.
+    if (task.slot === 0) return;
+    for (const { name } of volumesOf(task)) {
+      const byService = mountedVolumes().getOrInsert(name, new Map());
+      byService.getOrInsert(task.serviceName, new Set()).add(nodeId);
+      const cached = foreign.get(name);
+      for (const other of cached?.keys() ?? [])
+        if (other !== task.serviceName) cached?.delete(other);
+    }
+  };
+  const mountedVolumes = () => {
+    if (mounted) return mounted;
+    mounted = new Map();
+    for (const task of view.tasks()) {
+      const { nodeId, status, isStandby } = task;
+      if (nodeId === undefined || isStandby || isTaskDead(status.state)) continue;
+      if (shouldRun(task) && !isDisconnected(view, task)) note(task, nodeId);
+    }
+    return mounted;
+  };
+
+  const foreignPlaces = (name: string, serviceName: string): Place[] =>
+    foreign.getOrInsert(name, new Map()).getOrInsertComputed(serviceName, () => {
+      const kinds = new Map<NodeId, PlaceKind>();
+      for (const [user, nodeIds] of mountedVolumes().get(name) ?? []) {
+        if (user !== serviceName) for (const nodeId of nodeIds) kinds.set(nodeId, "shared");
+      }
+      for (const { nodeId, users } of copiesOf(name).all) {
+        const others = users.filter((user) => user.serviceName !== serviceName && user.slot > 0);
+        if (others.some(({ hasLeft }) => !hasLeft)) kinds.set(nodeId, "shared");
+        else if (users.length === 0 && !kinds.has(nodeId)) kinds.set(nodeId, "unused");
+      }
+      return [...kinds]
+        .filter(([nodeId]) => !view.volume(volumeId({ nodeId, name }))?.stale)
+        .map(([nodeId, kind]) => ({ name, nodeId, kind }));
+    });
+
+  /** The task history covers nodes that do not report volumes, and the moment before a new volume is reported. */
+  const fromHistory = (task: VolumeTask, name: string): Place[] => {
+    const slots = slotsByService.getOrInsertComputed(task.serviceId, () =>
+      Map.groupBy(view.tasksByService(task.serviceId), ({ slot }) => slot),
+    );
+    const users = (slots.get(task.slot) ?? []).filter((other) =>
+      volumesOf(other).some((mount) => mount.name === name),
+    );
+    const nodeId = lastStarted(view, users)?.nodeId;
+    if (nodeId === undefined || view.volume(volumeId({ nodeId, name }))?.stale) return [];
+    return [{ name, nodeId, kind: "own" }];
+  };
+
+  const slotPlaces = (task: VolumeTask, name: string): Place[] => {
+    const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
+      ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
+    );
+    return places.some(({ kind }) => kind === "own")
+      ? places
+      : [...fromHistory(task, name), ...places];
+  };
+
+  return {
+    add: (task, nodeId) => {
+      if (localVolumeMounts(task.spec).length > 0) note(task, nodeId);
+    },
+    own: (task) =>
+      volumesOf(task)
+        .flatMap(({ name }) => slotPlaces(task, name))
+        .filter(({ kind }) => kind === "own"),
+    of: (task) => {
+      const order = task.jobIteration === undefined ? SERVICE_ORDER : JOB_ORDER;
+      return volumesOf(task)
+        .flatMap(({ name }) => [
+          ...slotPlaces(task, name),
+          ...foreignPlaces(name, task.serviceName),
+        ])
+        .sort((a, b) => order.indexOf(a.kind) - order.indexOf(b.kind));
+    },
+  };
+}

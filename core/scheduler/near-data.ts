@@ -1,0 +1,86 @@
+/** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
+import type { NodeId } from "../ids.ts";
+import { engineOutageOf } from "../objects/engine-outage.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import type { Place } from "../placement/data-places.ts";
+import {
+  FILTERS,
+  failedFilter,
+  requirementsOf,
+  type TaskRequirements,
+} from "../placement/filters.ts";
+import { FAILURES_MAX, failureKey, type NodeInfo, withoutTask } from "../placement/node-info.ts";
+import type { ClusterView } from "../store/view.ts";
+import { nameOf } from "./home.ts";
+
+/** Either the chosen node, or the reason why the task waits for the node `nodeId`. */
+export type DataChoice = { info: NodeInfo } | { wait: string; nodeId: NodeId };
+
+/**
+ * Returns the best of `places` that can run the task. If a better place will probably be available soon, the task waits
+ * for it instead. Returns undefined if the task has to be placed without regard to its data.
+ */
+export function chooseNearData(
+  view: ClusterView,
+  infos: ReadonlyMap<NodeId, NodeInfo>,
+  task: Task,
+  places: readonly Place[],
+): DataChoice | undefined {
+  if (places.length === 0) return undefined;
+  const requirements = requirementsOf(task, view);
+  for (const equals of Map.groupBy(places, ({ kind }) => kind).values()) {
+    const candidates = equals.flatMap((place) => {
+      const info = infos.get(place.nodeId);
+      return info && (place.kind === "own" || keepsSpread(task, info)) ? [{ place, info }] : [];
+    });
+    const chosen = candidates.find(({ info }) => !failedFilter(requirements, info));
+    if (chosen) return { info: chosen.info };
+    for (const { place, info } of candidates) {
+      const reason = temporaryObstacle(view, task, requirements, info);
+      if (reason === undefined) continue;
+      const wait = `waiting for node ${nameOf(info.node)}, which holds volume ${place.name}: ${reason}`;
+      return { wait, nodeId: place.nodeId };
+    }
+  }
+  return undefined;
+}
+
+/** A copy that is not the slot's own attracts at most one replica, and none that keep failing there. */
+function keepsSpread({ serviceId, specVersion }: Task, info: NodeInfo): boolean {
+  const failureCount = info.failures.get(failureKey(serviceId, specVersion)) ?? 0;
+  return !info.countByService.get(serviceId) && failureCount < FAILURES_MAX;
+}
+
+/** Returns why the node cannot run the task now, if the cause goes away without a user. */
+function temporaryObstacle(
+  view: ClusterView,
+  task: Task,
+  requirements: TaskRequirements,
+  info: NodeInfo,
+): string | undefined {
+  const { node } = info;
+  const obstacle = requirements.volumeObstacle?.(node);
+  // An operation can end by moving the data, so the state of this node does not matter.
+  if (obstacle) return obstacle.isTemporary ? `${obstacle.text}; ${obstacle.fix}` : undefined;
+  const vacated = view
+    .tasksByNode(node.id)
+    .filter((other) => isPredecessor(other, task))
+    .reduce(withoutTask, info);
+  const failed = FILTERS.filter((filter) => !filter.check(requirements, vacated));
+  if (failed.length === 0) return "the previous task has to stop first";
+  const isOnlyAbsent = failed.every(({ name }) => name === "ready") && mayReturnSoon(node);
+  return isOnlyAbsent ? `the node's state is ${node.status.state}` : undefined;
+}
+
+function isPredecessor({ serviceId, slot, status, isStandby }: Task, task: Task): boolean {
+  if (serviceId !== task.serviceId || slot !== task.slot || isStandby) return false;
+  return taskStateAtLeast(status.state, "assigned") && !isTaskDead(status.state);
+}
+
+/** A node in these states becomes either ready or down within a bounded time, unless its engine is down. */
+function mayReturnSoon(node: NodeObject): boolean {
+  const { state } = node.status;
+  const isAbsent = state === "unknown" || state === "disconnected";
+  return isAbsent && node.spec.Availability === "active" && !engineOutageOf(node);
+}
