@@ -245,6 +245,8 @@ export type Task = ObjectMeta & {
    * has pulled its image and is ready to start (orchestrator/prepared-update.ts).
    */
   replaces?: TaskId;
+  /** In a rebalancing, the ID of the task that stops once this task is running (orchestrator/relocation.ts). */
+  relocates?: TaskId;
   /**
    * Set if this task replaces a task that was evicted from its node, for example by a drain. `nodeId` is that node, and
    * `why` is the reason.

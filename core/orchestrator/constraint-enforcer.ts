@@ -5,19 +5,22 @@
  * If only some tasks still fit, the older ones stay.
  *
  * It checks the task's own constraints and reservations; changes to the service are left to the rolling update. Paused
- * and drained nodes are skipped.
+ * and drained nodes are skipped. With `shoal.max-unavailable`, held-tasks.ts handles running tasks' constraints.
  *
  * Source: SwarmKit manager/orchestrator/constraintenforcer. Unlike SwarmKit, it does not set the state to `rejected`,
  * which would release the address of a container that is still running. The reason is put in `status.err`.
  */
 import { STATUS_TEXTS } from "../frozen.ts";
+import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { isEncrypted } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { PlanInput, Planner } from "../store/plan.ts";
+import type { ClusterView } from "../store/view.ts";
+import { isServing } from "../placement/availability.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { capacityOf, namesOf, reservationsOf } from "../placement/node-info.ts";
-import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
+import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
@@ -29,14 +32,34 @@ export function wasEvicted(task: Task): boolean {
   return !shouldRun(task) && (task.status.err?.startsWith(UNFIT) ?? false);
 }
 
+/** Reports whether the task's node is active and does not meet the task's own constraints. */
+export function violatesConstraints(view: ClusterView, task: Task): boolean {
+  const constraints = task.spec.Placement?.Constraints ?? [];
+  const node = constraints.length === 0 ? undefined : view.node(task.nodeId ?? "");
+  return node?.spec.Availability === "active" && !matchesConstraints(constraints, node);
+}
+
+/** Stops the task, and returns it as it will be stored. */
+export function evictForConstraints(draft: PlanDraft, task: Task): Task {
+  return evict(draft, task, `${UNFIT} no longer meets constraints`);
+}
+
+function evict(draft: PlanDraft, task: Task, err: string): Task {
+  const status = { ...task.status, message: "task rejected by constraint enforcer", err };
+  updateTask(draft, task, { desiredState: "shutdown", status });
+  return { ...task, desiredState: "shutdown", status };
+}
+
+/** Reports whether the service's orchestrator evicts the task, so that it can apply `shoal.max-unavailable`. */
+function isLimited(view: ClusterView, task: Task): boolean {
+  const limit = maxUnavailableOf(view.service(task.serviceId)?.spec.Labels);
+  return limit !== undefined && isServing(view, task);
+}
+
 export const planConstraintEnforcement: Planner = (input) => {
   const draft = openDraft(input);
   for (const node of input.view.nodes()) {
-    const stop = (task: Task, err: string) =>
-      updateTask(draft, task, {
-        desiredState: "shutdown",
-        status: { ...task.status, message: "task rejected by constraint enforcer", err },
-      });
+    const stop = (task: Task, err: string) => evict(draft, task, err);
     const stranded = strandedTasks(draft, node);
     for (const task of stranded) stop(task, `${UNFIT} cannot start it: the Docker Engine is down`);
     if (node.spec.Availability !== "active") continue;
@@ -63,11 +86,11 @@ export const planConstraintEnforcement: Planner = (input) => {
       const key = constraints.join("\n");
       const isMatch = verdicts.get(key) ?? matchesConstraints(constraints, node);
       verdicts.set(key, isMatch);
-      if (!isMatch) ended.push(task);
+      if (!isMatch && !isLimited(input.view, task)) ended.push(task);
       else if (isReserving && !isWaiting) reserving.push(task);
     }
     ended.push(...tasksOverCapacity(node, reserving));
-    for (const task of ended) stop(task, `${UNFIT} no longer meets constraints`);
+    for (const task of ended) evictForConstraints(draft, task);
     for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
   }
   return closeDraft(draft);

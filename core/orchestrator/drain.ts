@@ -10,6 +10,8 @@
  * - A task with an outdated spec is left for the rolling update to replace. The drain moves it only if that update is
  *   paused or cannot schedule the new task.
  *
+ * The label `shoal.max-unavailable` can delay any of these stops (held-tasks.ts).
+ *
  * Tasks leave a host that is shutting down in the same way (placement/host-shutdown.ts).
  *
  * Progress is derived from the store. A slot counts as moving until its newest task is running. This includes slots
@@ -36,7 +38,7 @@ import { isTaskDirty } from "../placement/task-dirty.ts";
 export const PLACE_WAIT_MS = 60_000;
 
 export type Moves = {
-  /** The tasks on drained nodes that keep running for now. */
+  /** The tasks that must leave their node, but keep running for now. */
   staying: Set<TaskId>;
   /** The subset of `staying` that gets a replacement task in this run. */
   followed: Set<TaskId>;
@@ -49,17 +51,16 @@ export type Moves = {
   moving: Set<string>;
 };
 
+export function noMoves(): Moves {
+  return { staying: new Set(), followed: new Set(), relieved: new Set(), moving: new Set() };
+}
+
 /**
  * Decides which of the service's tasks on drained nodes move now, and which keep running until later. `slots` lists the
  * service's slots that have tasks, except those being removed by a scale-down.
  */
 export function planMoves(draft: PlanDraft, service: Service, slots: readonly Slot[]): Moves {
-  const moves: Moves = {
-    staying: new Set(),
-    followed: new Set(),
-    relieved: new Set(),
-    moving: new Set(),
-  };
+  const moves = noMoves();
   const policy = service.spec.TaskTemplate.RestartPolicy;
   const isPaused = service.updateStatus?.state.endsWith("paused") ?? false;
   const waiting: { slot: Slot; leaving: Task[]; isRetry: boolean }[] = [];

@@ -16,6 +16,7 @@ import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import { type Availability, takeSlot } from "../placement/availability.ts";
 import { type PlanDraft, updateTask } from "../placement/plan-draft.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 
@@ -68,9 +69,14 @@ export function isReadyFor(draft: PlanDraft, { status, startAfterMs = 0 }: Task)
 
 /**
  * Stops the task `old` in two cases: its replacement (`newcomer`) is ready to start, or the replacement cannot get a
- * node or an address while `old` exists. Returns true if it stopped `old`.
+ * node or an address while `old` exists. The availability limit can delay this. Returns true if it stopped `old`.
  */
-export function stopIfSuperseded(draft: PlanDraft, newcomer: Task, old: Task): boolean {
+export function stopIfSuperseded(
+  draft: PlanDraft,
+  newcomer: Task,
+  old: Task,
+  availability: Availability | undefined,
+): boolean {
   const { state, err } = newcomer.status;
   const hasNoAddress = state === "new" && err !== undefined;
   if (
@@ -79,6 +85,7 @@ export function stopIfSuperseded(draft: PlanDraft, newcomer: Task, old: Task): b
     !isBlockedByPredecessor(draft, newcomer, old)
   )
     return false;
+  if (!takeSlot(availability, old.slot)) return false;
   updateTask(draft, old, { desiredState: "shutdown" });
   return true;
 }

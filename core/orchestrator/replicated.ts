@@ -8,6 +8,7 @@
  *
  * Source: SwarmKit manager/orchestrator/replicated.
  */
+import { maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { mayServe } from "../objects/node.ts";
 import {
   isUpdateActive,
@@ -19,7 +20,9 @@ import { isOrdered, isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Planner } from "../store/plan.ts";
-import { planMoves } from "./drain.ts";
+import { noMoves, planMoves } from "./drain.ts";
+import { holdTasks } from "./held-tasks.ts";
+import { planRelocations } from "./relocation.ts";
 import {
   closeDraft,
   openDraft,
@@ -66,19 +69,20 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
     kept.sort((a, b) => a.number - b.number);
   }
   const touched = new Set<string>();
-  const restless = hasHomes ? kept : kept.filter((slot) => !isQuiet(draft.view, service, slot));
+  const isLimited = maxUnavailableOf(service.spec.Labels) !== undefined;
+  const restless =
+    hasHomes || isLimited ? kept : kept.filter((slot) => !isQuiet(draft.view, service, slot));
   // Do not move a stateful service off drained nodes gradually. Its replicas are pinned to their nodes, so waiting for
   // replacements would only delay the drain.
-  const moves = hasHomes ? undefined : planMoves(draft, service, restless);
+  const moves = hasHomes ? noMoves() : planMoves(draft, service, restless);
+  planRelocations(draft, restless, moves);
+  holdTasks(draft, service, kept, moves);
   for (const slot of restless) {
     if (planSlotRestart(draft, service, slot, moves)) touched.add(slot.key);
   }
   // An update in progress needs to see all slots to decide whether it is complete.
   const isUpdating = isUpdateActive(service);
-  planUpdate(draft, service, isUpdating ? kept : restless, {
-    touched,
-    ...(moves ? { moves } : {}),
-  });
+  planUpdate(draft, service, isUpdating ? kept : restless, { touched, moves });
   for (const slot of restless) releaseHeldTasks(draft, slot);
   fill(draft, service, slots, replicas);
   pruneSlotRecords(draft, service);

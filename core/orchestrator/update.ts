@@ -10,11 +10,12 @@
  * - untouched: it was never outdated, and is not part of the update.
  *
  * Invariants:
- * 1. At most `Parallelism` slots are in progress.
+ * 1. At most `Parallelism` slots are in progress. With an availability limit, broken slots are exempt (`startSlots`).
  * 2. No slot is started while the update is paused.
  * 3. With start-first, the old task stops only once a new one runs, unless no node can hold both tasks.
  * 4. Each slot is attempted once. Later failures are handled by the restart policy.
  * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
+ * 6. No serving task is stopped while the availability limit is reached (update-wait.ts), unless its slot has another.
  *
  * It relies on the API to clear `updateStatus` when the spec changes and to set `rollback_started` for a manual
  * rollback, and on the reaper to keep three tasks per slot during an update.
@@ -34,10 +35,18 @@ import {
 } from "../objects/service.ts";
 import { isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import {
+  type Availability,
+  describeWait,
+  mayStopSlot,
+  pinnedNodeProblem,
+  takeSlot,
+} from "../placement/availability.ts";
 import type { Moves } from "./drain.ts";
 import {
   waitDeadline,
   type PlanDraft,
+  plannedService,
   updateService,
   updateTask,
   wakeAt,
@@ -61,6 +70,7 @@ import { dependencyWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
 import { successorNode } from "./successor-node.ts";
+import { showWait, updateAvailability } from "./update-wait.ts";
 
 export const MONITOR_DEFAULT_MS = 5_000;
 
@@ -95,11 +105,12 @@ export function planUpdate(
 ): void {
   const service = withPastStart(draft, given);
   const config = settingsOf(service);
+  const availability = updateAvailability(draft, service, slots, config.parallelism);
   const progress = slots.map((slot) => {
     const item = classify(draft, service, slot, moves);
     // stopDuplicates returns true if it stopped a new task that could not be scheduled. The slot then still needs its
     // update, so classify it again.
-    const hasNoPlace = stopDuplicates(draft, item, config.order);
+    const hasNoPlace = stopDuplicates(draft, item, config.order, availability);
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isInterrupted(left);
     return left;
@@ -122,22 +133,83 @@ export function planUpdate(
   }
   if (planWait(draft, service, config)) return;
   if ((isActive || isBegun) && config.order === "start-first")
-    fallBackToStopFirst(draft, service, progress);
-  if (isActive && planDeadline(draft, service, progress, config)) return;
+    fallBackToStopFirst(draft, service, progress, availability);
   // A slot that is moving off a drained node counts towards the parallelism limit only until its replacement task is
   // running. It does not count if it has no replacement, for example because stopDuplicates stopped it above.
   const isMoving = ({ slot, clean, isWaiting }: Progress) =>
     !isWaiting &&
     moves?.moving.has(slot.key) === true &&
     (touched.has(slot.key) || clean.some((task) => task.status.state !== "running"));
-  const isBusy = (item: Progress) => isInProgress(draft, item, config, touched) || isMoving(item);
-  const busyCount = progress.filter(isBusy).length;
-  const limit = config.parallelism === 0 ? waiting.length : config.parallelism - busyCount;
+  const busy = progress.filter(
+    (item) => isInProgress(draft, item, config, touched) || isMoving(item),
+  );
+  const round: Round = { draft, service, config, progress, busy: new Set(busy), availability };
+  if (isActive && planDeadline(round)) return;
+  for (const { slot } of startSlots(round, waiting)) touched.add(slot.key);
+  showWait(draft, service, availabilityWait(round));
+}
+
+/** The state of an update in one orchestrator run. */
+type Round = {
+  draft: PlanDraft;
+  service: Service;
+  config: Settings;
+  progress: readonly Progress[];
+  /** The slots that are in progress or moving off a drained node. */
+  busy: Set<Progress>;
+  availability: Availability | undefined;
+};
+
+/**
+ * Starts the waiting slots that the parallelism and the availability limit allow, and returns them.
+ *
+ * With a limit, all broken slots start first and at once. That makes no slot unavailable, and the members of a quorum
+ * may be unable to become healthy one at a time. A slot whose task may be running on an unreachable node is not broken.
+ * It goes last, and within the parallelism, so that a brief partition cannot restart all slots together.
+ */
+function startSlots(round: Round, waiting: readonly Progress[]): Progress[] {
+  const { draft, service, config, busy, availability } = round;
+  const isBroken = (item: Progress) => availability !== undefined && !hasLiveTask(item);
+  const rank = (item: Progress) =>
+    isBroken(item) ? 0 : availability?.unavailable.has(item.slot.number) ? 2 : 1;
   const order = config.isHighestFirst ? waiting.toReversed() : inStartOrder(waiting);
-  for (const item of order.slice(0, Math.max(0, limit))) {
-    startSlot(draft, service, item, config.order);
-    touched.add(item.slot.key);
+  // A broken slot that waits for its node must not keep the other slots from being updated.
+  const usesParallelism = (item: Progress) =>
+    !isBroken(item) || pinnedNodeProblem(draft.view, service, item.slot.number) === undefined;
+  let busyCount = [...busy].filter(usesParallelism).length;
+  const started: Progress[] = [];
+  for (const item of order.sort((a, b) => rank(a) - rank(b))) {
+    if (!isBroken(item) && config.parallelism !== 0 && busyCount >= config.parallelism) break;
+    if (!startSlot(round, item)) continue;
+    started.push(item);
+    busy.add(item);
+    if (usesParallelism(item)) busyCount += 1;
   }
+  return started;
+}
+
+function hasLiveTask({ slot }: Progress): boolean {
+  return slot.tasks.some(isTaskAlive);
+}
+
+/**
+ * Describes the unavailable slots that keep the update from stopping another task. Returns undefined if there are none,
+ * or if they are only slots that the update is restarting.
+ */
+function availabilityWait(round: Round): string | undefined {
+  const { draft, config, progress, busy, availability } = round;
+  if (!availability || config.order === "start-first") return undefined;
+  const isBlocked = ({ slot, dirty }: Progress) =>
+    dirty.length > 0 && !mayStopSlot(availability, slot.number);
+  if (!progress.some(isBlocked)) return undefined;
+  const service = plannedService(draft, round.service);
+  const restarting = new Set([...busy].map(({ slot }) => slot.number));
+  const slots = [...availability.unavailable].filter(
+    (slot) => !restarting.has(slot) || pinnedNodeProblem(draft.view, service, slot) !== undefined,
+  );
+  return slots.length === 0
+    ? undefined
+    : describeWait(draft.view, service, availability.limit, slots);
 }
 
 /**
@@ -207,6 +279,7 @@ function fallBackToStopFirst(
   draft: PlanDraft,
   service: Service,
   progress: readonly Progress[],
+  availability: Availability | undefined,
 ): void {
   const { view } = draft;
   const isStopping = (task: Task) =>
@@ -221,7 +294,7 @@ function fallBackToStopFirst(
   for (const { slot, clean, dirty } of progress) {
     const [newcomer] = clean;
     const old = dirty.find((task) => newcomer && isBlockedByPredecessor(draft, newcomer, task));
-    if (!newcomer || !old) continue;
+    if (!newcomer || !old || !takeSlot(availability, slot.number)) continue;
     updateTask(draft, old, { desiredState: "shutdown" });
     const place = slot.nodeId === undefined ? `slot ${slot.number}` : `node ${slot.nodeId}`;
     const why = `${place} is updated stop-first, because no node can hold both its old and new task: ${newcomer.status.err}`;
@@ -327,13 +400,18 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
  * - If the new task has no node yet, the outdated task may be blocking it. The new task is then stopped, and the
  *   function returns true.
  */
-function stopDuplicates(draft: PlanDraft, item: Progress, order: Settings["order"]): boolean {
+function stopDuplicates(
+  draft: PlanDraft,
+  item: Progress,
+  order: Settings["order"],
+  availability: Availability | undefined,
+): boolean {
   const [best, ...rest] = inKeepOrder(item.clean);
   const [serving, ...outdated] = inKeepOrder(item.dirty, (task) => isPreparedFor(best, task));
   const ended = [...rest, ...outdated];
   let hasNoPlace = false;
   if (serving && best && isPreparedFor(best, serving)) {
-    if (stopIfSuperseded(draft, best, serving)) ended.push(serving);
+    if (stopIfSuperseded(draft, best, serving, availability)) ended.push(serving);
   } else if (serving && best) {
     const isIdle = order === "stop-first" && serving.status.state !== "running";
     hasNoPlace =
@@ -379,23 +457,20 @@ function isInProgress(
 }
 
 /** Sorts waiting slots for updating: slots without a running task first, then by number. */
-function inStartOrder(waiting: Progress[]): Progress[] {
+function inStartOrder(waiting: readonly Progress[]): Progress[] {
   const isServing = (item: Progress) => item.dirty.some((task) => task.status.state === "running");
   return [...waiting].sort((a, b) => Number(isServing(a)) - Number(isServing(b)));
 }
 
-function startSlot(
-  draft: PlanDraft,
-  service: Service,
-  item: Progress,
-  order: Settings["order"],
-): void {
+/** Creates the slot's new task. Returns false if the availability limit does not allow stopping its old task. */
+function startSlot({ draft, service, config, availability }: Round, item: Progress): boolean {
   const [pinnedTo] = item.dirty.flatMap((task) => successorNode(draft.view, service, task) ?? []);
-  if (order === "start-first") {
+  if (config.order === "start-first") {
     createTask(draft, { service, slot: item.slot, beside: item.dirty, pinnedTo });
-    return;
+    return true;
   }
   const serving = servingUntilPrepared(draft, service, item.dirty);
+  if (!serving && !takeSlot(availability, item.slot.number)) return false;
   for (const task of item.dirty) {
     if (task !== serving) updateTask(draft, task, { desiredState: "shutdown" });
   }
@@ -405,6 +480,7 @@ function startSlot(
     pinnedTo,
     ...(serving ? { replaces: serving } : {}),
   });
+  return true;
 }
 
 /**
@@ -466,7 +542,8 @@ function planFailure(
 
 /**
  * Fails an update that has made no progress within the progress deadline. Returns true if it failed the update. An
- * update stalls when its tasks cannot be scheduled, cannot pull their image or never become healthy.
+ * update stalls when its tasks cannot be scheduled, cannot pull their image or never become healthy, or when it
+ * waits for an unavailable slot.
  *
  * Each of these events counts as progress:
  * - The update attempts a slot.
@@ -475,12 +552,8 @@ function planFailure(
  *
  * The deadline does not fire while a stalled task is on a node whose state is unknown.
  */
-function planDeadline(
-  draft: PlanDraft,
-  service: Service,
-  progress: readonly Progress[],
-  config: Settings,
-): boolean {
+function planDeadline(round: Round): boolean {
+  const { draft, service, progress, config, busy } = round;
   const { view, nowMs } = draft;
   const deadlineMs = progressDeadlineMs(service.spec);
   let progressAtMs = service.updateStatus?.startedAtMs ?? nowMs;
@@ -505,20 +578,23 @@ function planDeadline(
     }
   }
   const [first] = stuck.sort(compareTasks);
-  if (first === undefined || deadlineMs === Number.POSITIVE_INFINITY) return false;
+  const wait = availabilityWait(round);
+  const isStalled = first !== undefined || (wait !== undefined && busy.size === 0);
+  if (!isStalled || deadlineMs === Number.POSITIVE_INFINITY) return false;
   if (stuck.some((task) => isNodeUnknown(view, task))) return false;
   const endMs = waitDeadline(draft, progressAtMs, deadlineMs);
   if (draft.nowMs < endMs) {
     wakeAt(draft, endMs);
     return false;
   }
-  const { state, err } = first.status;
-  const why = err ? `: ${err}` : "";
+  const why = first?.status.err ? `: ${first.status.err}` : "";
+  const cause = first ? `task ${first.id} is ${first.status.state}${why}` : "";
+  const causes = [wait, cause].filter(Boolean).join("; ");
   failUpdate(
     draft,
     service,
     config,
-    `due to no progress for ${showDuration(deadlineMs)}: task ${first.id} is ${state}${why}`,
+    `due to no progress for ${showDuration(deadlineMs)}: ${causes}`,
   );
   return true;
 }

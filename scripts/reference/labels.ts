@@ -43,6 +43,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets the timeout for a new task to start listening on its ports",
     topic: "services",
   },
+  "shoal.max-unavailable": {
+    scope: "service",
+    values: "A number of replicas, at least 1",
+    description:
+      "Delays updates, drains and moves while this many replicas are unavailable. Only for replicated services",
+    topic: "maintenance",
+  },
   "shoal.publish": {
     scope: "service",
     values: "`preserve` (default), `local`, `snat`",

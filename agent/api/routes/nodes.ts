@@ -22,6 +22,7 @@ import { requireLabels } from "../../specs/validate/new-labels.ts";
 import { controlError } from "../../specs/request/problem.ts";
 import { renderNode } from "../../specs/render/render.ts";
 import { nodeSpecSchema } from "../../specs/request/spec-schema.ts";
+import { drainWaits } from "./held-tasks.ts";
 import { route } from "./route.ts";
 
 const FILTERS = ["id", "label", "node.label", "membership", "name", "role"] as const;
@@ -41,7 +42,10 @@ export const NODE_ROUTES = [
         ...enumFilterOf(rawFilters, "membership", ["accepted", "pending"]),
       ]);
       const nodes = await deps.read((view) =>
-        view.nodes().filter((node) => matches(node, filters)),
+        view
+          .nodes()
+          .filter((node) => matches(node, filters))
+          .map(drainWaits(view).onNode),
       );
       const raft = await raftStatus(context);
       return c.json(nodes.map((node) => renderNode(node, raft)));
@@ -55,7 +59,9 @@ export const NODE_ROUTES = [
     scope: "filtered",
     handler: async (c, context) => {
       const { deps } = context;
-      const node = await deps.read((view) => findNode(view, c.req.param("id")));
+      const node = await deps.read((view) =>
+        drainWaits(view).onNode(findNode(view, c.req.param("id"))),
+      );
       return c.json(renderNode(node, await raftStatus(context)));
     },
   }),

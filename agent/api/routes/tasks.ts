@@ -14,6 +14,7 @@ import {
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { findNode } from "../../specs/request/lookup.ts";
 import { renderTask, shownDesiredState } from "../../specs/render/render.ts";
+import { drainWaits } from "./held-tasks.ts";
 import { route } from "./route.ts";
 
 const FILTERS = [
@@ -47,7 +48,9 @@ export const TASK_ROUTES = [
         throw new ClusterError("invalid-argument", `Invalid desired-state filter: '${unknown}'`);
       }
       const tasks = await deps.read((view) =>
-        selectTasks(view, filters).map((task) => renderTask(task, view)),
+        selectTasks(view, filters)
+          .map(drainWaits(view).onTask)
+          .map((task) => renderTask(task, view)),
       );
       return c.json(tasks);
     },
@@ -60,7 +63,7 @@ export const TASK_ROUTES = [
     scope: "object",
     handler: async (c, { deps }) => {
       const task = await deps.read((view) =>
-        renderTask(findScopedTask(view, c.req.param("id")), view),
+        renderTask(drainWaits(view).onTask(findScopedTask(view, c.req.param("id"))), view),
       );
       return c.json(task);
     },

@@ -19,6 +19,7 @@ import { ANY_PORT } from "../../reconciler/listening.ts";
 import { goTime } from "../../specs/request/go-values.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../specs/validate/partitioned-networks.ts";
+import { heldTaskNotes } from "./held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
 import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../remote/find-container.ts";
@@ -89,6 +90,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
       ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),
       ...engineOutageNotes(view, tasks),
+      ...(service ? heldTaskNotes(view, service, tasks) : []),
       ...(service ? oomNotes(service, tasks) : []),
       ...(service ? volumeNotes(view, service, activeTasks) : []),
       ...partitionNotes(view, activeTasks),

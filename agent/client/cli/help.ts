@@ -17,6 +17,7 @@ import install from "../../manual/install.md" with { type: "text" };
 import jobs from "../../manual/jobs.md" with { type: "text" };
 import labels from "../../manual/labels.md" with { type: "text" };
 import metrics from "../../manual/metrics.md" with { type: "text" };
+import maintenance from "../../manual/maintenance.md" with { type: "text" };
 import migration from "../../manual/migration.md" with { type: "text" };
 import network from "../../manual/network.md" with { type: "text" };
 import ports from "../../manual/ports.md" with { type: "text" };
@@ -35,6 +36,7 @@ export const PAGES: Record<Topic, string> = {
   migration,
   upgrade,
   reboots,
+  maintenance,
   services,
   stacks,
   stateful,

@@ -4,6 +4,7 @@ export const TOPICS = [
   "migration",
   "upgrade",
   "reboots",
+  "maintenance",
   "services",
   "stacks",
   "stateful",

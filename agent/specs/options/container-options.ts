@@ -28,6 +28,7 @@ import {
 import { SCHEDULE_LABELS } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
+import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
@@ -517,6 +518,7 @@ export const UNSUPPORTED_FLAGS: Readonly<Record<string, string>> = {
 const SERVICE_LABELS: readonly string[] = [
   PROGRESS_DEADLINE_LABEL,
   DRAIN_LABEL,
+  MAX_UNAVAILABLE_LABEL,
   LISTEN_LABEL,
   WHEN_SILENT_LABEL,
   PREFER_LABEL,

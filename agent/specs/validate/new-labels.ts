@@ -5,6 +5,7 @@
  */
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
+import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
@@ -19,6 +20,7 @@ const LEVELS: Record<string, number> = {
   [RESTART_HOLD_LABEL]: 2,
   [SITE_LABEL]: 2,
   [ON_NODE_REMOVAL_LABEL]: 3,
+  [MAX_UNAVAILABLE_LABEL]: 3,
 };
 
 /**

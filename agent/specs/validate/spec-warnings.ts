@@ -1,5 +1,6 @@
 /** Warnings for service settings that are accepted, as in Swarm, but have no effect on the current nodes. */
 import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { maxUnavailableWarning } from "../../../core/objects/max-unavailable.ts";
 import { NS_PER_MS } from "../../../core/objects/object-meta.ts";
 import { showDuration } from "../../../core/orchestrator/progress-deadline.ts";
 import { restartDelayMs } from "../../../core/placement/slot.ts";
@@ -24,6 +25,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const { ContainerSpec: container, Resources } = spec.TaskTemplate;
   const warnings = [
     restartWarning(spec),
+    maxUnavailableWarning(spec),
     cpuWarning(view, Resources?.Limits?.NanoCPUs),
     container.Healthcheck?.StartInterval
       ? startIntervalWarning(view, container.Healthcheck.StartPeriod)

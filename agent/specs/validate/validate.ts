@@ -26,6 +26,7 @@ import {
   slotNameProblem,
   statefulProblem,
 } from "../../../core/objects/stateful.ts";
+import { maxUnavailableProblem } from "../../../core/objects/max-unavailable.ts";
 import { progressDeadlineProblem } from "../../../core/orchestrator/progress-deadline.ts";
 import { parseConstraints } from "../../../core/placement/constraint.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -385,6 +386,7 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     genericReservationProblem(generic) ??
     progressDeadlineProblem(spec) ??
     drainProblem(spec.Labels) ??
+    maxUnavailableProblem(spec) ??
     listenProblem(spec.Labels) ??
     whenSilentProblem(spec) ??
     balancingProblem(spec) ??
