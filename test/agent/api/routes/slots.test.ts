@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { putVolume } from "../../../../core/volumes/hand-over.ts";
 import { type ApiLab, createLab, serviceSpec } from "../lab.ts";
 import { makeNode, makeTask, NODE_ID } from "../fake-ports.ts";
 
@@ -202,4 +203,40 @@ test.each([
   const answer = await move(path, body);
   expect([answer.status, answer.text]).toEqual([status, expect.stringContaining(text)]);
   expect(lab.ports.rows.serviceByName("db")?.slots).toBeUndefined();
+});
+
+test("a slot can be pinned before its first start, at zero replicas or with Force", async () => {
+  const Labels = { "shoal.stateful": "true" };
+  await lab.createService({ Name: "new", Labels, Mode: { Replicated: { Replicas: 0 } } });
+  expect((await move("new/slots/3", { Node: NODE_ID })).status).toBe(200);
+  expect(lab.ports.rows.serviceByName("new")?.slots).toEqual({
+    3: { nodeId: NODE_ID, isNew: true },
+  });
+  expect((await move("new/slots/1001", { Node: NODE_ID })).status).toBe(404);
+  expect((await move("db/slots/3", { Node: NODE_ID })).status).toBe(404);
+  expect((await move("db/slots/3", { Node: NODE_ID, Force: true })).status).toBe(200);
+});
+
+test("a slot with a node can be stopped and started", async () => {
+  expect((await move("db/slots/1/stop")).text).toContain("has not been placed on a node yet");
+  await move("db/slots/1", { Node: NODE_ID });
+  expect((await move("db/slots/1/stop")).status).toBe(200);
+  expect((await slots("db")).body).toMatchObject([{ IsStopped: true }, { Slot: 2 }]);
+  expect((await move("db/slots/1/start")).status).toBe(200);
+  expect((await slots("db")).text).not.toContain("IsStopped");
+});
+
+test("a slot cannot be moved onto a stale copy of its volume, even with Force", async () => {
+  const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+  await lab.createService({
+    Name: "pg",
+    Labels: { "shoal.stateful": "true" },
+    container: { Mounts },
+  });
+  const { rows } = lab.ports;
+  const stale = { reason: "moved", movedTo: "beta" } as const;
+  const node = rows.node(NODE_ID) ?? expect.unreachable();
+  await lab.ports.propose([putVolume(rows, node, "data", { stale })]);
+  const { status, text } = await move("pg/slots/1", { Node: NODE_ID, Force: true });
+  expect([status, text]).toEqual([400, expect.stringContaining("is stale (moved to beta)")]);
 });

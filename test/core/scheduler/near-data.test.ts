@@ -1,0 +1,367 @@
+/** Placement of tasks with local volumes, with all planners running together as on the leader. */
+import { describe, expect, test } from "bun:test";
+import { whyReport } from "../../../agent/api/routes/why.ts";
+import { createEntryBuilder } from "../../../agent/event-log/entries.ts";
+import { volumeWarnings } from "../../../agent/specs/validate/volume-warnings.ts";
+import { PLANNERS } from "../../../core/leader/planners.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { moveSlot } from "../../../core/objects/stateful.ts";
+import { volumeId } from "../../../core/objects/volume.ts";
+import type { StoreAction } from "../../../core/store/action.ts";
+import { handOver, putVolume } from "../../../core/volumes/hand-over.ts";
+import { volumesOf } from "../../../core/volumes/task-volumes.ts";
+import {
+  type AgentModel,
+  anAgent,
+  aNode,
+  aServiceSpec,
+  aState,
+  liveTasks,
+  runningTasks,
+  runToQuiet,
+  type ServiceOptions,
+  START_MS,
+  set,
+  setAvailability,
+  setImage,
+  setNodeState,
+  stoppingIn,
+  updateSpec,
+} from "../../fixtures/cluster.ts";
+
+const STATEFUL = { "shoal.stateful": "true" };
+const PER_SLOT = "data-{{.Task.Slot}}";
+
+function withVolume(name: string, volume: string, options: ServiceOptions = {}): ServiceSpec {
+  const spec = aServiceSpec(name, { replicas: 1, ...options });
+  spec.TaskTemplate.ContainerSpec.Mounts = [{ Type: "volume", Source: volume, Target: "/data" }];
+  return spec;
+}
+
+/** A cluster of three nodes whose agents take time to stop a task, and report the volumes of their tasks. */
+function aWorld({ isReporting = true } = {}) {
+  const cluster = aState({ nodes: ["n1", "n2", "n3"].map((id) => aNode({ id })) });
+  const { view } = cluster;
+  let nowMs = START_MS;
+  let createdCount = 0;
+  let writersMax = 0;
+  const slowAgent = stoppingIn(20, anAgent());
+  const container = { id: "c", pid: 1, exitCode: 0 };
+  const agent: AgentModel = (task, atMs) => {
+    const status = slowAgent(task, atMs);
+    return status && { ...status, container };
+  };
+  const onRound = () => {
+    const writers = new Map<string, number>();
+    for (const task of view.tasks()) {
+      const node = view.node(task.nodeId ?? "");
+      if (!node || task.status.state !== "running") continue;
+      for (const { name } of volumesOf(task, node)) {
+        const key = `${task.serviceName}.${task.slot} ${node.id} ${name}`;
+        writers.set(key, (writers.get(key) ?? 0) + 1);
+        if (isReporting && !view.volume(volumeId({ nodeId: node.id, name })))
+          cluster.apply([putVolume(view, node, name, {})], nowMs);
+      }
+    }
+    writersMax = Math.max(writersMax, ...writers.values());
+  };
+  const settle = () => {
+    const options = { planners: PLANNERS, agent, onRound, isTogether: true };
+    nowMs = runToQuiet(cluster, { ...options, nowMs, untilMs: nowMs + 60_000 });
+  };
+  const service = (name: string) => view.serviceByName(name) ?? expect.unreachable();
+  const apply = (...actions: StoreAction[]) => expect(cluster.apply(actions, nowMs)).toBe(0);
+  const creation = (spec: ServiceSpec): StoreAction => {
+    createdCount += 1;
+    return { type: "create", table: "service", object: { id: `s${createdCount}`, spec } };
+  };
+  const newest = (name: string, slot = 1) =>
+    view
+      .tasksByService(service(name).id)
+      .filter((task) => task.slot === slot)
+      .toSorted((a, b) => a.createdAtMs - b.createdAtMs)
+      .at(-1) ?? expect.unreachable();
+  const after =
+    <Args extends unknown[]>(change: (...args: Args) => void) =>
+    (...args: Args) => {
+      change(...args);
+      settle();
+    };
+  return {
+    view,
+    service,
+    newest,
+    creation,
+    writersMax: () => writersMax,
+    apply: after(apply),
+    create: after((...specs: ServiceSpec[]) => apply(...specs.map(creation))),
+    remove: after((name: string) =>
+      apply({ type: "remove", table: "service", id: service(name).id }),
+    ),
+    update: after(
+      (
+        name: string,
+        change: (spec: ServiceSpec) => ServiceSpec = (spec) => setImage(spec, `i:${nowMs}`),
+      ) => updateSpec(cluster, service(name).id, change, nowMs),
+    ),
+    setAvailability: after((id: string, to: "active" | "drain") =>
+      setAvailability(cluster, id, to, nowMs),
+    ),
+    setState: after((id: string, to: "ready" | "unknown" | "down") =>
+      setNodeState(cluster, id, to, nowMs),
+    ),
+    setSlots: after((name: string, slots: ReturnType<typeof moveSlot>) =>
+      set(cluster, "service", service(name).id, { slots }, nowMs),
+    ),
+    /** Makes `nodeId` the node that spreading would choose last. */
+    crowd: after((nodeId: string) => {
+      const placement = { Constraints: [`node.id==${nodeId}`] };
+      apply(creation(aServiceSpec(`crowd${createdCount}`, { replicas: 3, placement })));
+    }),
+    nodesOf: (name: string) =>
+      runningTasks(view, service(name).id)
+        .toSorted((a, b) => a.slot - b.slot)
+        .map(({ nodeId }) => nodeId),
+    notes: (name: string) => whyReport(view, name, nowMs).notes,
+  };
+}
+
+const fence = (nodeId: string, name: string): StoreAction => ({
+  type: "create",
+  table: "operation",
+  object: {
+    id: "op",
+    details: { kind: "retire" } as never,
+    title: "test",
+    state: "running",
+    message: "",
+    locks: [],
+    fenced: [{ nodeId, name }],
+  },
+});
+const END_FENCE: StoreAction = {
+  type: "update",
+  table: "operation",
+  id: "op",
+  set: { state: "done" },
+};
+
+describe("a replacement task", () => {
+  const hostPort = [{ TargetPort: 80, PublishedPort: 80, PublishMode: "host" as const }];
+  test.each<[string, ServiceOptions]>([
+    ["by default", {}],
+    ["although the old task holds the host port", { ports: hostPort }],
+    ["although the old task holds the memory", { reserve: { memoryBytes: 6 * 2 ** 30 } }],
+    ["with one replica per node", { placement: { MaxReplicas: 1 } }],
+    ["with start-first and a host port", { ports: hostPort, update: { Order: "start-first" } }],
+  ])("stays with its volume %s", (_title, options) => {
+    const world = aWorld();
+    world.create(withVolume("db", "data", options));
+    world.crowd("n1");
+    world.update("db");
+    world.update("db", (spec) => ({
+      ...spec,
+      TaskTemplate: { ...spec.TaskTemplate, ForceUpdate: 1 },
+    }));
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+    expect(world.service("db").updateStatus?.state).toBe("completed");
+    expect([world.writersMax(), world.notes("db")]).toEqual([1, []]);
+  });
+
+  test("stays with its volume on a node that does not report volumes", () => {
+    const world = aWorld({ isReporting: false });
+    world.create(withVolume("db", "data"));
+    world.crowd("n1");
+    world.update("db");
+    expect([world.nodesOf("db"), world.view.volumes()]).toEqual([["n1"], []]);
+  });
+
+  test("waits while the agent of its node restarts", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    world.setState("n1", "unknown");
+    world.update("db");
+    expect(world.newest("db").status.err).toStartWith(
+      "waiting for node host-n1, which holds volume data",
+    );
+    world.setState("n1", "ready");
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
+  test("announces that a start-first update has two writers", () => {
+    const world = aWorld();
+    const spec = withVolume("db", "data", { update: { Order: "start-first" } });
+    expect(volumeWarnings(world.view, spec)).toEqual([expect.stringContaining("at the same time")]);
+    world.create(spec);
+    world.update("db");
+    expect(world.writersMax()).toBe(2);
+    expect(world.notes("db")).toEqual([
+      expect.stringContaining("previous task still writes to volume data"),
+    ]);
+  });
+
+  test("announces a new volume in the warnings, the report and the event log, and can return", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    const elsewhere = withVolume("db", "data", { placement: { Constraints: ["node.id==n2"] } });
+    expect(volumeWarnings(world.view, world.service("db").spec)).toEqual([]);
+    expect(volumeWarnings(world.view, elsewhere)).toEqual([
+      expect.stringContaining("volume data is on host-n1, which fails the constraint filter"),
+    ]);
+
+    world.setAvailability("n1", "drain");
+    const notice = "starts on a new, empty volume data on host-n2; its data is on host-n1";
+    expect(world.notes("db")).toEqual([expect.stringContaining(notice)]);
+    const task = world.newest("db");
+    const object = { ...task, status: { ...task.status, state: "assigned" as const } };
+    const change = { index: 1, kind: "update", table: "task", id: task.id, object } as const;
+    const build = createEntryBuilder();
+    expect([build(change)?.text, build(change)]).toEqual([notice, undefined]);
+
+    world.setAvailability("n1", "active");
+    world.update("db");
+    expect(world.nodesOf("db")).toEqual(["n2"]);
+    expect(world.notes("db")).toEqual([
+      expect.stringContaining("left data behind in volume data on host-n1"),
+    ]);
+    world.crowd("n1");
+    world.setAvailability("n2", "drain");
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
+  test("keeps the volume of a node that returns with its container", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data"));
+    world.setState("n1", "down");
+    expect(world.nodesOf("db")).toEqual(["n2"]);
+    world.setState("n1", "ready");
+    world.update("db");
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+});
+
+describe("services", () => {
+  test("that share a volume start on one node, and move together", () => {
+    const world = aWorld();
+    world.create(withVolume("app", "files"), withVolume("proxy", "files"));
+    expect([world.nodesOf("app"), world.nodesOf("proxy")]).toEqual([["n1"], ["n1"]]);
+    world.setAvailability("n1", "drain");
+    expect(world.nodesOf("proxy")).toEqual(world.nodesOf("app"));
+    world.create(withVolume("migrate", "files", { job: { total: 1, max: 1 } }));
+    expect([world.newest("migrate").nodeId]).toEqual(world.nodesOf("app"));
+  });
+
+  test("spread their replicas, which then keep their own copies", () => {
+    const world = aWorld();
+    world.create(withVolume("web", "cache"));
+    world.update("web", (spec) => ({ ...spec, Mode: { Replicated: { Replicas: 3 } } }));
+    expect([world.nodesOf("web"), world.notes("web")]).toEqual([["n1", "n2", "n3"], []]);
+    world.update("web");
+    expect([world.nodesOf("web"), world.notes("web")]).toEqual([["n1", "n2", "n3"], []]);
+  });
+
+  test("find a volume that a user has prepared", () => {
+    const world = aWorld();
+    world.apply(putVolume(world.view, aNode({ id: "n3" }), "data", {}));
+    world.create(withVolume("db", "data"));
+    expect(world.nodesOf("db")).toEqual(["n3"]);
+  });
+});
+
+describe("a stateful service", () => {
+  const db = (volume: string, labels = {}) =>
+    withVolume("db", volume, { replicas: 3, labels: { ...STATEFUL, ...labels } });
+
+  test.each([PER_SLOT, "data"])("finds the volumes %s after it is recreated at once", (volume) => {
+    const world = aWorld();
+    world.crowd("n1");
+    world.create(db(volume));
+    const before = world.nodesOf("db");
+    world.crowd("n2");
+    world.crowd("n2");
+    const removal = { type: "remove", table: "service", id: world.service("db").id } as const;
+    world.apply(removal, world.creation(db(volume)));
+    expect([world.nodesOf("db"), world.writersMax()]).toEqual([before, 1]);
+  });
+
+  test("waits for the node of its volume when it is recreated", () => {
+    const world = aWorld();
+    world.create(db(PER_SLOT));
+    world.remove("db");
+    world.setState("n1", "down");
+    expect(volumeWarnings(world.view, db(PER_SLOT))).toEqual([
+      expect.stringContaining("which is down, so a new task of db.1 will stay pending"),
+    ]);
+    world.create(db(PER_SLOT));
+    expect(world.newest("db").status.err).toStartWith(
+      "slot 1 is pinned to node host-n1, which is down",
+    );
+  });
+
+  test("starts elsewhere and says so when a node is removed", () => {
+    const world = aWorld();
+    world.create(db(PER_SLOT));
+    world.apply({ type: "remove", table: "node", id: "n1" });
+    expect(world.nodesOf("db")).toHaveLength(3);
+    expect(world.notes("db")).toEqual([
+      expect.stringContaining("its data is on the removed node host-n1"),
+    ]);
+  });
+
+  test("waits for a user with on-node-removal=wait", () => {
+    const world = aWorld();
+    world.create(db(PER_SLOT, { "shoal.stateful.on-node-removal": "wait" }));
+    world.apply({ type: "remove", table: "node", id: "n1" });
+    expect(world.nodesOf("db")).toEqual(["n2", "n3"]);
+    expect(world.newest("db").status.err).toStartWith("the node of slot 1 was removed");
+    world.setSlots("db", moveSlot(world.service("db"), 1, "n3"));
+    expect(world.nodesOf("db")).toEqual(["n3", "n2", "n3"]);
+  });
+
+  test("stops and starts one slot, whatever its restart policy", () => {
+    const world = aWorld();
+    const options = { replicas: 3, labels: STATEFUL, restart: { Condition: "none" as const } };
+    world.create(withVolume("db", PER_SLOT, options));
+    const slots = world.service("db").slots ?? {};
+    world.setSlots("db", { ...slots, 2: { ...slots[2], isStopped: true } });
+    expect(world.nodesOf("db")).toEqual(["n1", "n3"]);
+    expect(world.newest("db", 2).status.err).toContain("shoal slots start db 2");
+    world.setSlots("db", slots);
+    expect(world.nodesOf("db")).toEqual(["n1", "n2", "n3"]);
+  });
+});
+
+describe.each<[string, ServiceOptions]>([
+  ["a plain service", { restart: { Condition: "none" } }],
+  ["a stateful service", { labels: STATEFUL }],
+])("a fence on the volume of %s", (_title, options) => {
+  const fenced = () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data", options));
+    world.apply(fence("n1", "data"));
+    return world;
+  };
+
+  test("stops its task, holds new users, and lets them start there afterwards", () => {
+    const world = fenced();
+    world.create(withVolume("reader", "data"));
+    expect(liveTasks(world.view, world.service("db").id)).toEqual([]);
+    for (const name of ["db", "reader"]) {
+      expect(world.newest(name).status.err).toContain("shoal operation cancel op");
+    }
+    world.apply(END_FENCE);
+    expect([world.nodesOf("db"), world.nodesOf("reader")]).toEqual([["n1"], ["n1"]]);
+  });
+
+  test("ends with a handover, after which the stale copy is never used", () => {
+    const world = fenced();
+    const move = { sourceId: "n1", target: aNode({ id: "n3" }), names: ["data"] };
+    world.apply(...handOver(world.view, move), END_FENCE);
+    expect([world.nodesOf("db"), world.notes("db")]).toEqual([["n3"], []]);
+    world.setAvailability("n2", "drain");
+    world.remove("db");
+    world.setAvailability("n3", "drain");
+    world.create(withVolume("db", "data", options));
+    expect(world.newest("db").status.state).toBe("pending");
+  });
+});
