@@ -2,10 +2,11 @@
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
-import type { VolumeReport } from "../../core/volumes/reports.ts";
+import type { ReportedVolume, VolumeReport } from "../../core/volumes/reports.ts";
 import type { Engine } from "../engine/client.ts";
 import type { Logger } from "../host/logger.ts";
-import { listLocalVolumes, selectVolumes } from "./local-volumes.ts";
+import { identifyHost } from "./host-identity.ts";
+import { listLocalVolumes, type LocalVolume, selectVolumes } from "./local-volumes.ts";
 
 /** The minimum time between two listings, because every task with an anonymous volume causes engine events. */
 const INTERVAL_MS = 250;
@@ -48,14 +49,17 @@ export function startVolumeReporter({ engine, session, log }: Options): VolumeRe
     const prefix = `${sessionCount}:`;
     const all = await listLocalVolumes(engine);
     const names = new Set(all.map(({ name }) => name));
-    const volumes = (await selectVolumes(engine, all)).map(({ path: _, ...volume }) => volume);
+    const selected = await selectVolumes(engine, all);
+    const volumes = selected.map(withoutPath);
     const absent = (previous?.kept ?? []).filter((name) => !names.has(name));
     const content = { volumes, ...(volumes.length < all.length ? { truncated: { absent } } : {}) };
     const digest = `${prefix}${Bun.hash(JSON.stringify(content))}`;
     if (digest === previous?.settled) return true;
     // If the response is lost, the leader may or may not have applied this report.
     delete previous?.settled;
-    const { index, kept } = await current.send({ ...content, listedAfter: previous?.index ?? 0 });
+    const host = previous ? {} : { host: await identifyHost(engine, selected) };
+    const listedAfter = previous?.index ?? 0;
+    const { index, kept } = await current.send({ ...content, ...host, listedAfter });
     const isSettled = kept.every((name) => names.has(name));
     known = { nodeId, index, kept, ...(isSettled ? { settled: digest } : {}) };
     return isSettled;
@@ -105,4 +109,23 @@ export function startVolumeReporter({ engine, session, log }: Options): VolumeRe
       clearTimeout(timer);
     },
   };
+}
+
+/**
+ * Builds the first report of a host that is joining a cluster or restoring a backup.
+ * @throws {ClusterError} if the engine is unreachable or returns an error.
+ */
+export async function firstReport(engine: Options["engine"]): Promise<VolumeReport> {
+  const all = await listLocalVolumes(engine);
+  const selected = await selectVolumes(engine, all);
+  return {
+    volumes: selected.map(withoutPath),
+    listedAfter: 0,
+    ...(selected.length < all.length ? { truncated: { absent: [] } } : {}),
+    host: await identifyHost(engine, selected),
+  };
+}
+
+function withoutPath({ path: _, ...volume }: LocalVolume): ReportedVolume {
+  return volume;
 }

@@ -1,36 +1,52 @@
 /** The leader's RPC handler for the nodes' reports of their volumes. See agent/inventory/DESIGN.md. */
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, type ErrorCode } from "../../core/errors.ts";
+import { planFirstReport } from "../../core/inventory/first-report.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../core/store/levels.ts";
 import { planVolumeReport } from "../../core/volumes/reports.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
+import type { Logger } from "../host/logger.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 import { removedNodeError } from "./peer-admission.ts";
 
 const ATTEMPTS_MAX = 3;
+/** The errors that a concurrent change, creation or removal of a record causes. */
+const CONFLICTS: ReadonlySet<ErrorCode> = new Set([
+  "version-conflict",
+  "name-conflict",
+  "not-found",
+]);
 
 export function volumeHandlers(options: {
   manager: Manager;
   callers: Callers;
+  log: Logger;
 }): Pick<RpcHandlers, "report-volumes"> {
-  const { manager, callers } = options;
+  const { manager, callers, log } = options;
   return {
     "report-volumes": async (report, connection) => {
       callers.requireLeader();
       const { id } = await callers.node(connection);
       for (let attempt = 1; ; attempt += 1) {
-        const { actions, kept, index } = await manager.read((view) => {
+        const { actions, kept, index, adopted } = await manager.read((view) => {
           requireLevel(view, VOLUMES_LEVEL, "volume reports");
           const node = view.node(id);
           if (!node) throw removedNodeError(id);
-          return { ...planVolumeReport(view, node, report), index: view.index };
+          const plan: typeof planFirstReport = node.volumeReport ? planVolumeReport : planFirstReport;
+          return { ...plan(view, node, report), index: view.index };
         });
+        if (actions.length === 0) return { kept, index };
         try {
-          return actions.length === 0
-            ? { kept, index }
-            : { kept, index: (await manager.propose(actions)).index };
+          const applied = await manager.propose(actions);
+          if (adopted) {
+            log.info(
+              { node: id, ...adopted },
+              "A host has joined again and took over the volumes and slots of its former node",
+            );
+          }
+          return { kept, index: applied.index };
         } catch (error) {
-          const isConflict = error instanceof ClusterError && error.code === "version-conflict";
+          const isConflict = error instanceof ClusterError && CONFLICTS.has(error.code);
           if (!isConflict || attempt === ATTEMPTS_MAX) throw error;
         }
       }

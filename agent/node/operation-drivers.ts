@@ -1,14 +1,25 @@
 /** Connects each kind of operation to its driver. A driver's code is imported when it is first needed. */
+import { askNode } from "../manager/ask-nodes.ts";
 import type { Drivers } from "../operations/runner.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { ManagerComponents, Member } from "./lifecycle/state.ts";
+import { queryHandlers } from "./query-handlers.ts";
 
 export function operationDrivers(
   _life: Lifecycle,
-  _host: NodeHost,
-  _member: Member,
-  _parts: Pick<ManagerComponents, "manager" | "rpc">,
+  host: NodeHost,
+  member: Member,
+  parts: Pick<ManagerComponents, "manager" | "rpc">,
 ): Drivers {
-  return {};
+  return {
+    removal: async (run) => {
+      const { driveRemoval } = await import("../inventory/removal-driver.ts");
+      const { id: operationId, details } = run.operation;
+      const local = queryHandlers(host, member);
+      const nodes = { selfId: member.identity.nodeId, local, sessionOf: parts.rpc.sessionOf };
+      const params = { name: details.name, operationId };
+      await driveRemoval(run, () => askNode(nodes, details.nodeId, "volume-remove", params));
+    },
+  };
 }

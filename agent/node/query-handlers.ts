@@ -6,6 +6,8 @@ import type { Member } from "./lifecycle/state.ts";
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   return {
     "use-here": ({ past }) => member.local.use(past),
+    "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
+    "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "net-count": async () => ({ ports: await host.countConnections() }),
     "net-check": () => host.doctor.examine(),
   };

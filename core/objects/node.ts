@@ -174,6 +174,8 @@ export type NodeObject = ObjectMeta & {
   encryption?: NodeEncryption;
   /** Whether the node's last report listed all of its volumes. Absent until its first report. */
   volumeReport?: "complete" | "truncated";
+  /** The ID of the node's Docker Engine, from its first volume report. It identifies the host if it joins again. */
+  engineId?: string;
 };
 
 /** Reports whether the node's tasks may receive traffic. */

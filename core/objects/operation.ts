@@ -3,10 +3,11 @@ import type { BackupDetails } from "./backup.ts";
 import type { MaintenanceDetails } from "./maintenance.ts";
 import type { ObjectMeta } from "./object-meta.ts";
 import type { MoveDetails } from "./volume-move.ts";
+import type { RemovalDetails } from "./volume-removal.ts";
 import { type VolumeCopy, volumeId } from "./volume.ts";
 
 /** The state that is specific to each kind of operation. */
-export type OperationDetails = MoveDetails | BackupDetails | MaintenanceDetails;
+export type OperationDetails = MoveDetails | BackupDetails | MaintenanceDetails | RemovalDetails;
 export type OperationKind = OperationDetails["kind"];
 
 export type Operation<Details extends OperationDetails = OperationDetails> = ObjectMeta & {

@@ -1,7 +1,7 @@
 /** Compares a node's report of its volumes with the cluster's records. See agent/inventory/DESIGN.md. */
 import type { RaftIndex } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { volumeLock } from "../objects/operation.ts";
+import { type Operation, volumeLock } from "../objects/operation.ts";
 import { type Volume, VOLUMES_PER_NODE_MAX, volumeId } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -11,6 +11,15 @@ export const RECORDS_PER_NODE_MAX = 2 * VOLUMES_PER_NODE_MAX;
 
 export type ReportedVolume = { name: string; stack?: string };
 
+/** The facts that identify a host across memberships. */
+export type HostIdentity = {
+  hostname: string;
+  /** The Docker Engine's ID. The engine stores it next to the volumes. */
+  engineId: string;
+  /** The reported volumes that contain no files. */
+  emptyVolumes: string[];
+};
+
 export type VolumeReport = {
   /** The most important volumes come first. */
   volumes: ReportedVolume[];
@@ -18,6 +27,8 @@ export type VolumeReport = {
   listedAfter: RaftIndex;
   /** Present if the node has more volumes than it may report. `absent` names volumes that it does not have. */
   truncated?: { absent: string[] };
+  /** Used only in a node's first report (../inventory/first-report.ts). */
+  host?: HostIdentity;
 };
 
 export type ReportPlan = {
@@ -36,8 +47,9 @@ export function planVolumeReport(
   const records = new Map(view.volumesByNode(node.id).map((record) => [record.name, record]));
   const reported = new Map(report.volumes.map((volume) => [volume.name, volume]));
   const absent = report.truncated && new Set(report.truncated.absent);
-  const locks = heldLocks(view);
-  const hostname = node.description?.Hostname ?? node.id;
+  const locks = new Set(view.operations().flatMap(locksOf));
+  const host = node.volumeReport === undefined ? report.host : undefined;
+  const hostname = node.description?.Hostname ?? report.host?.hostname ?? node.id;
   const actions: StoreAction[] = [];
   const kept: string[] = [];
   for (const record of records.values()) {
@@ -60,19 +72,19 @@ export function planVolumeReport(
   }
   const volumeReport = absent ? "truncated" : "complete";
   if (node.volumeReport !== volumeReport) {
-    actions.push({ type: "update", table: "node", id: node.id, set: { volumeReport } });
+    const set = { volumeReport, ...(host ? { engineId: host.engineId } : {}) } as const;
+    actions.push({ type: "update", table: "node", id: node.id, set });
   }
   return { actions, kept };
 }
 
-/** Returns the locks of the running operations. A fenced copy counts as locked. */
-export function heldLocks(view: Pick<ClusterView, "operations">): Set<string> {
-  const running = view.operations().filter(({ state }) => state === "running");
-  return new Set(running.flatMap(({ locks, fenced }) => [...locks, ...fenced.map(volumeLock)]));
+/** Returns the locks that an operation holds now. A fenced copy counts as locked. */
+export function locksOf({ state, locks, fenced }: Operation): string[] {
+  return state === "running" ? [...locks, ...fenced.map(volumeLock)] : [];
 }
 
-function isRemoval({ type }: StoreAction): boolean {
-  return type === "remove";
+function isRemoval(action: StoreAction): boolean {
+  return action.type === "remove";
 }
 
 function refresh(record: Volume, { stack }: ReportedVolume, hostname: string): StoreAction[] {

@@ -6,6 +6,7 @@ import { z } from "zod";
 import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
 import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
+import { volumeDetails, volumeName, volumeRemoval } from "./volume-schemas.ts";
 
 export const NODE_QUERIES = {
   /**
@@ -18,6 +19,19 @@ export const NODE_QUERIES = {
     envelope: "use",
     timeoutMs: 4_000,
     fanOut: { method: "use", emptyResult: { tasks: [] }, cacheMs: 2_000 },
+  },
+  /** Returns the sizes and standalone containers of the node's named volumes, or only of the volume `name`. */
+  "volumes-here": {
+    params: z.object({ name: volumeName.exactOptional() }),
+    result: volumeDetails,
+    timeoutMs: 4_000,
+    fanOut: { method: "volumes", emptyResult: { volumes: [] } },
+  },
+  /** Starts deleting a volume, or returns the state of the deletion that this operation has started. */
+  "volume-remove": {
+    params: z.object({ name: volumeName, operationId: shortText }),
+    result: volumeRemoval,
+    timeoutMs: 10_000,
   },
   /** Counts the open connections to published ports. */
   "net-count": {

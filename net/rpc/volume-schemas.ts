@@ -19,4 +19,35 @@ export const volumeReport = z.object({
   volumes: z.array(reportedVolume).max(VOLUMES_PER_NODE_MAX),
   listedAfter: count,
   truncated: z.object({ absent: z.array(volumeName).max(RECORDS_PER_NODE_MAX) }).exactOptional(),
+  host: z
+    .object({
+      hostname: z.string().max(255),
+      engineId: z.string().max(255),
+      emptyVolumes: z.array(volumeName).max(VOLUMES_PER_NODE_MAX),
+    })
+    .exactOptional(),
+});
+
+/** The maximum number of standalone containers that are named for one volume. */
+export const CONTAINER_NAMES_MAX = 4;
+export const DETAIL_LENGTH_MAX = 400;
+const detail = z.string().max(DETAIL_LENGTH_MAX);
+
+export const volumeDetails = z.object({
+  volumes: z
+    .array(
+      z.object({
+        name: volumeName,
+        sizeBytes: count.exactOptional(),
+        isMeasuring: z.literal(true).exactOptional(),
+        containers: z.array(detail).max(CONTAINER_NAMES_MAX),
+      }),
+    )
+    .max(VOLUMES_PER_NODE_MAX),
+});
+
+export const volumeRemoval = z.object({
+  state: z.enum(["removing", "removed", "in-use", "failed"]),
+  /** The error, if the state is `failed`. */
+  detail: detail.exactOptional(),
 });

@@ -19,6 +19,7 @@ import { STACK_ROUTES } from "./stacks.ts";
 import { TASK_ROUTES } from "./tasks.ts";
 import { UPGRADE_ROUTES } from "./upgrade.ts";
 import { USAGE_ROUTES } from "./usage.ts";
+import { VOLUME_INVENTORY_ROUTES } from "./volume-inventory.ts";
 import { VOLUME_ROUTES } from "./volumes.ts";
 import { buildOpenApi } from "./openapi.ts";
 import { route, type ServedRoute } from "./route.ts";
@@ -43,6 +44,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...TASK_ROUTES,
   ...UPGRADE_ROUTES,
   ...USAGE_ROUTES,
+  ...VOLUME_INVENTORY_ROUTES,
   ...VOLUME_ROUTES,
   route({
     method: "GET",

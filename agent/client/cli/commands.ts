@@ -18,6 +18,7 @@ import {
 import { orExit } from "./or-exit.ts";
 import { addOperationCommands } from "./operation-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
+import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
 import { addSystemdCommands } from "./systemd.ts";
 import { TOPICS } from "./topics.ts";
 import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
@@ -55,6 +56,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addSlotCommands(program);
   const volume = program.command("volume");
   volume.description("List, move, back up and restore the volumes of all nodes");
+  addVolumeInventoryCommands(volume);
   addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);

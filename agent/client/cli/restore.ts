@@ -5,6 +5,7 @@
 import { readFileSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { decodeBackup, encodeBackup } from "../../node/backup/backup.ts";
+import type { RestoreResult } from "../../node/lifecycle/node-api.ts";
 import type { ApiClient } from "../api-client.ts";
 import { readPassphrase } from "./backup.ts";
 
@@ -32,15 +33,21 @@ export async function runRestore(api: ApiClient, file: string, flags: RestoreFla
     method: "POST",
     body: plain,
   });
-  // The agent responds with a RestoreResult: the IDs of the cluster and the node, and counts of the restored objects.
-  const result = (await response.json()) as Record<string, string | number>;
+  const result = (await response.json()) as RestoreResult;
   const { header } = backup;
   process.stdout.write(
-    `Restored cluster ${result["clusterId"]} as of ${header.createdAt} (index ${header.index}): ${result["services"]} services. This node, ${result["nodeId"]}, is its only manager.
-Workers (${result["workers"]}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.
-Former managers (${result["formerManagers"]}) are listed as down workers. Keep them off the network, run "docker swarm leave --force" on each and join it again. Remove the old entries with "docker node rm".
+    `Restored cluster ${result.clusterId} as of ${header.createdAt} (index ${header.index}): ${result.services} services. This node, ${result.nodeId}, is its only manager.
+Workers (${result.workers}) reconnect automatically if this host has the address of a former manager. Otherwise they must leave and join again.
+Former managers (${result.formerManagers}) are listed as down workers. Keep them off the network, run "docker swarm leave --force" on each and join it again.
+${adoptionText(result)}Remove an old entry with "docker node rm" only after its host has joined again or its volumes have been restored. Removing it earlier lets its stateful slots start on other nodes without their data.
 `,
   );
+}
+
+function adoptionText({ adopted }: RestoreResult): string {
+  if (!adopted) return "";
+  const slots = adopted.slots.length > 0 ? `, and the slots ${adopted.slots.join(", ")}` : "";
+  return `This host was node ${adopted.formerNodeId}, and keeps that node's volumes and labels${slots}.\n`;
 }
 
 async function read(file: string): Promise<Uint8Array<ArrayBuffer>> {

@@ -9,6 +9,7 @@
  * 2. The manager is a new node with a new ID and key. An old manager that returns is no longer a Raft member, and
  *    learns that it is a worker.
  * 3. The old managers remain as workers in the down state, so their tasks are rescheduled.
+ * 4. If this host was a node of the backup, the manager takes over that node's volumes, slots and labels.
  *
  * Nothing takes effect until node.json is written (lifecycle/enter.ts).
  */
@@ -18,6 +19,7 @@ import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
 import { trustedRoots } from "../../../core/ca/root-rotation.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex, type UnixMs } from "../../../core/ids.ts";
+import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import type { NodeAvailability, NodeObject } from "../../../core/objects/node.ts";
 import { configurationOf } from "../../../core/raft/configuration.ts";
@@ -28,9 +30,11 @@ import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import { bodiesOf, decodeSnapshot, encodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import { sealedRows } from "../../../core/store/sqlite-row-form.ts";
 import { openStateStore } from "../../../core/store/sqlite-store.ts";
+import type { VolumeReport } from "../../../core/volumes/reports.ts";
 import { createKeyAndCsr } from "../../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import type { NodeAddresses } from "../../host/address.ts";
+import { adoptHost } from "./adopt-host.ts";
 import type { Backup } from "./backup.ts";
 import { createCertificateSigner } from "../../sealing/certificate-signer.ts";
 import { openByKeys } from "../../sealing/vault.ts";
@@ -53,6 +57,7 @@ export type Restored = {
   /** Number of workers in the backup, not counting the demoted managers. */
   workerCount: number;
   formerManagerCount: number;
+  adopted?: AdoptedHost;
 };
 
 /**
@@ -63,6 +68,8 @@ export async function restoreCluster(input: {
   backup: Backup;
   addresses: NodeAddresses;
   availability?: NodeAvailability;
+  /** This host's volumes. */
+  volumes?: VolumeReport;
   nowMs: UnixMs;
   random: Random;
 }): Promise<Restored> {
@@ -96,7 +103,7 @@ export async function restoreCluster(input: {
   // yet.
   const sign = createCertificateSigner({ vault: keys, nowMs: () => nowMs });
   const certificatePem = await sign(cluster, { csrPem, nodeId, role: "manager" });
-  rows.put("node", {
+  const self: NodeObject = {
     id: nodeId,
     version: index,
     createdAtMs: nowMs,
@@ -107,7 +114,15 @@ export async function restoreCluster(input: {
     managerAddr: `${addresses.advertise.host}:${addresses.advertise.port}`,
     ...chooseMeshIdentity(rows),
     dataPathAddr: addresses.dataPath,
-  });
+  };
+  rows.put("node", self);
+  // The running operations of the backup have ended in the original cluster, so their drivers must only clean up.
+  for (const operation of rows.operations()) {
+    if (operation.state === "running") rows.put("operation", { ...operation, isCancelled: true });
+  }
+  const formerManagerIds = managers.map(({ id }) => id);
+  const report = input.volumes;
+  const adopted = report && adoptHost(rows, { node: self, report, formerManagerIds, index, nowMs });
   return {
     nodeId,
     clusterId: cluster.id,
@@ -116,6 +131,7 @@ export async function restoreCluster(input: {
     snapshot: encodeSnapshot(index, bodiesOf(rows)),
     workerCount: nodes.length - managers.length,
     formerManagerCount: managers.length,
+    ...(adopted ? { adopted } : {}),
   };
 }
 

@@ -8,7 +8,9 @@ import {
   orNothing,
   withLocalDataPath,
 } from "../../host/address.ts";
+import { createEngine } from "../../engine/client.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
+import { firstReport } from "../../inventory/reporter.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { sealInitialProposal, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
 import { loadStorageKey } from "../../sealing/storage-key.ts";
@@ -76,6 +78,7 @@ export async function restoreFromBackup(
   const restored = await restoreCluster({
     backup,
     addresses,
+    volumes: await firstReport(createEngine(host.options.engineSocket)),
     ...(request.Availability ? { availability: request.Availability } : {}),
     nowMs: Date.now(),
     random,
@@ -109,6 +112,7 @@ export async function restoreFromBackup(
     services: managerOf(member)?.manager.readLocal((view) => view.services().length) ?? 0,
     workers: restored.workerCount,
     formerManagers: restored.formerManagerCount,
+    ...(restored.adopted ? { adopted: restored.adopted } : {}),
   };
 }
 

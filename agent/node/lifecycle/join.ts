@@ -19,7 +19,9 @@ import {
   type NodeAddresses,
   parseHostPort,
 } from "../../host/address.ts";
+import { createEngine } from "../../engine/client.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
+import { firstReport } from "../../inventory/reporter.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";
 import type { Lifecycle } from "./context.ts";
@@ -63,6 +65,7 @@ export async function joinCluster(
     addresses,
     certify: () => certify(lifecycle, host, request, addresses),
   });
+  await reportVolumes(lifecycle, host, member.identity.managers);
   const session = startMemberSession(lifecycle, member);
   const parts = managerOf(member);
   try {
@@ -88,6 +91,24 @@ export async function joinCluster(
   }
   const { nodeId, clusterId } = member.identity;
   lifecycle.log.info({ node: nodeId, cluster: clusterId }, "Joined the cluster");
+}
+
+/**
+ * Sends the first volume report before the session opens. No task can be assigned to the node yet, so a host that was a
+ * node before takes over its records before any task could miss its data or start on a stale copy.
+ */
+async function reportVolumes(
+  { ask, log }: Lifecycle,
+  { options }: NodeHost,
+  managers: ManagerAddress[],
+): Promise<void> {
+  try {
+    const report = await firstReport(createEngine(options.engineSocket));
+    await ask("report-volumes", report, RPC_TIMEOUT_MS, managers);
+  } catch (error) {
+    // The managers may be too old. Otherwise the report is repeated in the session.
+    log.debug({ err: String(error) }, "Failed to report this host's volumes while joining");
+  }
 }
 
 /** Requests the certificate, retrying while the managers are busy with other joins or have no leader. */

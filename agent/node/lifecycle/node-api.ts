@@ -5,6 +5,7 @@ import type { NodeAvailability } from "../../../core/objects/node.ts";
 import type { ClusterSpec } from "../../../core/objects/cluster.ts";
 import type { RaftIndex, UnixMs } from "../../../core/ids.ts";
 import type { RaftStatus } from "../../../core/threads/protocol.ts";
+import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -82,6 +83,8 @@ export type RestoreResult = {
   services: number;
   workers: number;
   formerManagers: number;
+  /** Present if this host was a node of the backup: that node, and the stateful slots taken over from it. */
+  adopted?: AdoptedHost;
 };
 
 export type JoinRequest = {

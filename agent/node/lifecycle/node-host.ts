@@ -21,6 +21,7 @@ import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 import { startVolumeReporter, type VolumeReporter } from "../../inventory/reporter.ts";
+import type { VolumeQueries } from "../../inventory/volume-queries.ts";
 import { createLogSource, type LogSource } from "../../logs/source.ts";
 import { type ClusterEventsSink, createClusterEvents } from "../../manager/cluster-events.ts";
 import { createSpecVersions, type SpecVersionsSink } from "../../manager/spec-versions.ts";
@@ -82,6 +83,8 @@ export type NodeHost = {
   readonly resolvConfs: ResolvConfs;
   readonly encryption: EncryptionReport;
   readonly volumes: VolumeReporter;
+  /** Loads the code that measures and deletes volumes. */
+  volumeQueries(): Promise<VolumeQueries>;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
   /**
@@ -147,6 +150,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     },
     log,
   });
+  let volumeQueries: Promise<VolumeQueries> | undefined;
   const clock = createNodeClock({
     dataDir,
     tls: () => (now.state.type === "member" ? now.state.tls : undefined),
@@ -173,6 +177,10 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     resolvConfs,
     encryption,
     volumes,
+    volumeQueries: () =>
+      (volumeQueries ??= import("../../inventory/volume-queries.ts").then((module) =>
+        module.createVolumeQueries(createEngine(engineSocket), log),
+      )),
     logSource: createLogSource({ nodeId, socketPath: engineSocket }),
     doctor: createDoctor(options, now),
     countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),

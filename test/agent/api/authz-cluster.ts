@@ -18,6 +18,7 @@ import { renderMetrics } from "../../../agent/node/metrics.ts";
 import type { Access } from "../../../agent/specs/access.ts";
 import { createScratch } from "../../../agent/stacks/scratch.ts";
 import { type Task, taskName } from "../../../core/objects/task.ts";
+import { volumeId } from "../../../core/objects/volume.ts";
 import { type FakeCluster, startFakeCluster } from "../client/console/fake-cluster.ts";
 import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
@@ -221,6 +222,17 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
     ...(owner === "loner" ? {} : { stack: owner }),
     locks: [],
     fenced: [],
+  });
+  const old = { nodeId: "removed", name: `${owner}_old` };
+  cluster.ports.rows.put("volume", {
+    id: volumeId(old),
+    version: 1,
+    createdAtMs: 1,
+    updatedAtMs: 1,
+    ...old,
+    hostname: "h9",
+    ...(owner === "loner" ? {} : { stack: owner }),
+    users: [{ serviceName: `${owner}_removed`, slot: 1 }],
   });
   if (owner === "loner") return;
   for (const tag of [1, 2]) {

@@ -46,7 +46,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,HEAD /_ping",
       "GET /{version,info,events,nodes,nodes/:id,services,tasks,networks,containers/json}",
       "GET /shoal/v1/{access,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
-      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations}",
+      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,volumes}",
     ],
   ],
   [
@@ -78,6 +78,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /{secrets,configs}/:id/update",
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
       "POST /shoal/v1/operations/:id/cancel",
+      "DELETE /shoal/v1/volumes/:id",
     ],
   ],
   ["steer", "network", ["DELETE /networks/:id"]],
@@ -179,6 +180,7 @@ function parametersOf(path: string, owner: string): string[] {
     services: [`${owner}_web`, "3"],
     why: [`${owner}_web`],
     operations: [`${owner}_operation`],
+    volumes: [`${owner}_old`],
     tasks: [`${owner}_task`],
     networks: [`${owner}_net`],
     secrets: [`${owner}_key`],
@@ -213,6 +215,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
   if (route === "POST /configs/:id/update") return update(rows.configByName(key.Name), key);
   if (route === "POST /nodes/:id/update")
     return update(rows.node("node2"), rows.node("node2")?.spec);
+  if (route === "DELETE /shoal/v1/volumes/:id") return { path: `${path}?node=h9&force=1` };
   if (route === "GET /networks/:id") return { path: `${path}?verbose=true` };
   if (path.endsWith("/logs")) return { path: `${path}?stdout=1` };
   const bodies: Record<string, unknown> = {

@@ -1,0 +1,191 @@
+/**
+ * Lets a host take over the volume records and stateful slots of the node that it was before it rejoined the cluster or
+ * restored a backup. See agent/inventory/DESIGN.md.
+ */
+import type { NodeId } from "../ids.ts";
+import { hasLeft, type NodeObject } from "../objects/node.ts";
+import { volumeLock } from "../objects/operation.ts";
+import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { type Volume, VOLUME_USERS_MAX, type VolumeUser, volumeId } from "../objects/volume.ts";
+import { lastStarted } from "../placement/data-places.ts";
+import { slotKeyOf } from "../placement/slot.ts";
+import type { StoreAction } from "../store/action.ts";
+import type { ClusterView } from "../store/view.ts";
+import type { HostIdentity } from "../volumes/reports.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+
+export type NewHost = HostIdentity & {
+  node: NodeObject;
+  /** The names of the volumes in the node's first report. */
+  volumes: readonly string[];
+  /** The locks of running operations. */
+  locks: ReadonlySet<string>;
+  /** For a restore: the managers of the backup. */
+  formerManagerIds?: readonly NodeId[];
+};
+
+export type Inheritance = Pick<Volume, "users" | "stale" | "lastBackup">;
+
+export type Adoption = {
+  /** The node that the host was before. Absent if the host takes over nothing. */
+  formerId?: NodeId;
+  /** The fields of the new records, by volume name. */
+  inherited: Map<string, Inheritance>;
+  /** These actions remove the former records and pin the slots to the new node. */
+  actions: StoreAction[];
+  /** The slots that are now pinned to the new node, as `<service>.<slot>`. */
+  slots: string[];
+};
+
+/** Returns the part of a former node's records and slots that a new node takes over. */
+export function planAdoption(view: ClusterView, host: NewHost): Adoption {
+  const nothing: Adoption = { inherited: new Map(), actions: [], slots: [] };
+  const formerId = findFormerNode(view, host);
+  if (formerId === undefined) return nothing;
+  const former = view.node(formerId);
+  const isSameEngine = host.engineId !== "" && former?.engineId === host.engineId;
+  // A task of the new node may have created its volume, which then is not the former node's data.
+  const mounted = view.tasksByNode(host.node.id).flatMap((task) => volumesOf(task, host.node));
+  const present = new Set(host.volumes).difference(new Set(mounted.map(({ name }) => name)));
+  const isLocked = (name: string) => host.locks.has(volumeLock({ nodeId: formerId, name }));
+  const available = new Set([...present].filter((name) => !isLocked(name)));
+  // A replacement host can have volumes of the same names, but nothing has written to them yet.
+  const proven = isSameEngine ? available : available.difference(new Set(host.emptyVolumes));
+
+  const pinned = pinnedSlots(view, formerId, host).filter(({ names }) =>
+    names.every((name) => available.has(name)),
+  );
+  const withData = pinned.filter(({ names }) => names.some((name) => proven.has(name)));
+  const history = usersInHistory(view, formerId);
+  const inherited = new Map<string, Inheritance>();
+  const actions: StoreAction[] = [];
+  const adopted = proven.union(new Set(withData.flatMap(({ names }) => names)));
+  for (const name of present) {
+    const record = view.volume(volumeId({ nodeId: formerId, name }));
+    const stale = record?.stale ? { stale: record.stale } : {};
+    if (!adopted.has(name)) {
+      if (record?.stale && isLocked(name)) inherited.set(name, { users: [], ...stale });
+      continue;
+    }
+    const users = record?.users.length ? record.users : history.get(name);
+    if (!record && !users) continue;
+    const backup = record?.lastBackup ? { lastBackup: record.lastBackup } : {};
+    inherited.set(name, { users: users ?? [], ...stale, ...backup });
+    if (!record) continue;
+    actions.push({ type: "remove", table: "volume", id: record.id, ifVersion: record.version });
+  }
+  const hasTaskData = [...inherited.values()].some(({ users }) => users.length > 0);
+  if (!isSameEngine && !hasTaskData && withData.length === 0) {
+    return { ...nothing, inherited, actions };
+  }
+  // A slot without named volumes may keep its data in a bind mount, so it follows the host.
+  const moving = [...withData, ...pinned.filter(({ names }) => names.length === 0)];
+  actions.push(...pinSlots(view, moving, host.node.id));
+  if (former && former.status.state !== "down") {
+    // Until the former node is down, its tasks would count as the current users of the volumes.
+    const message = `replaced by node ${host.node.id}`;
+    const status = { ...former.status, state: "down", message } as const;
+    actions.push({
+      type: "update",
+      table: "node",
+      id: formerId,
+      ifVersion: former.version,
+      set: { status },
+    });
+  }
+  const slots = moving.map(
+    ({ serviceId, slot }) => `${view.service(serviceId)?.spec.Name}.${slot}`,
+  );
+  return { formerId, inherited, actions, slots };
+}
+
+/** Returns the ID of the node that the host was before, unless there is none or several are equally likely. */
+function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
+  const { node, hostname, engineId, formerManagerIds } = host;
+  const namesakes = view
+    .nodes()
+    .filter(({ id, description }) => id !== node.id && description?.Hostname === hostname);
+  // Hosts behind different NAT routers can have the same private address, so the public address must match too.
+  const atSameAddress = namesakes.filter(
+    ({ dataPathAddr, status }) =>
+      dataPathAddr === node.dataPathAddr &&
+      (formerManagerIds !== undefined ||
+        (status.addr === node.status.addr && status.state !== "ready")),
+  );
+  const departed = namesakes.filter(
+    (other) => hasLeft(other) || formerManagerIds?.includes(other.id),
+  );
+  const removedIds = view
+    .volumes()
+    .filter((volume) => volume.hostname === hostname && !view.node(volume.nodeId))
+    .map(({ nodeId }) => nodeId);
+  const idsOf = (nodes: readonly NodeObject[]) => nodes.map(({ id }) => id);
+  const sameEngine = [...atSameAddress, ...departed].filter((other) => other.engineId === engineId);
+  const groups = [idsOf(sameEngine), idsOf(atSameAddress), [...idsOf(departed), ...removedIds]];
+  for (const group of groups) {
+    const ids = [...new Set(group)];
+    // A host that has rejoined before has several former nodes, of which only the last one still holds anything.
+    const holders = ids.length > 1 ? ids.filter((id) => holdsAnything(view, id, host)) : ids;
+    if (holders.length > 0) return holders.length === 1 ? holders[0] : undefined;
+  }
+  return undefined;
+}
+
+function holdsAnything(view: ClusterView, nodeId: NodeId, host: NewHost): boolean {
+  const names = new Set(host.volumes);
+  return (
+    view.volumesByNode(nodeId).some(({ name }) => names.has(name)) ||
+    pinnedSlots(view, nodeId, host).length > 0 ||
+    [...usersInHistory(view, nodeId).keys()].some((name) => names.has(name))
+  );
+}
+
+type PinnedSlot = { serviceId: string; slot: number; names: string[] };
+
+/** Returns the slots that are pinned to a former node, with the names that their volumes have on the new node. */
+function pinnedSlots(view: ClusterView, formerId: NodeId, host: NewHost): PinnedSlot[] {
+  // The new node has no description before its first session, but templates in volume names may need one.
+  const description = view.node(formerId)?.description ?? {
+    Hostname: host.hostname,
+    Platform: { Architecture: "", OS: "" },
+    Resources: { NanoCPUs: 0, MemoryBytes: 0 },
+    Engine: { EngineVersion: "" },
+  };
+  const node = { description, ...host.node };
+  return view.services().flatMap((service) =>
+    Object.entries(isStateful(service.spec) ? (service.slots ?? {}) : {})
+      .filter(([, { nodeId }]) => nodeId === formerId)
+      .map(([number]) => ({
+        serviceId: service.id,
+        slot: Number(number),
+        names: volumesOf(nextTaskOf(service, Number(number)), node).map(({ name }) => name),
+      })),
+  );
+}
+
+function pinSlots(view: ClusterView, slots: readonly PinnedSlot[], nodeId: NodeId): StoreAction[] {
+  return [...Map.groupBy(slots, ({ serviceId }) => serviceId)].flatMap(([id, group]) => {
+    let service = view.service(id);
+    if (!service) return [];
+    for (const { slot } of group) service = { ...service, slots: moveSlot(service, slot, nodeId) };
+    const set = { slots: service.slots ?? {} };
+    return { type: "update", table: "service", id, ifVersion: service.version, set } as const;
+  });
+}
+
+/** Finds the slots that last ran on the node, by volume name. A node of version 0.2.0 has no volume records. */
+function usersInHistory(view: ClusterView, nodeId: NodeId): Map<string, VolumeUser[]> {
+  const users = new Map<string, VolumeUser[]>();
+  for (const serviceId of new Set(view.tasksByNode(nodeId).map((task) => task.serviceId))) {
+    for (const tasks of Map.groupBy(view.tasksByService(serviceId), slotKeyOf).values()) {
+      const task = lastStarted(view, tasks);
+      if (task?.nodeId !== nodeId) continue;
+      for (const name of new Set(volumesOf(task, view.node(nodeId)).map((mount) => mount.name))) {
+        const list = users.getOrInsert(name, []);
+        if (list.length === VOLUME_USERS_MAX) continue;
+        list.push({ serviceName: task.serviceName, slot: task.slot });
+      }
+    }
+  }
+  return users;
+}
