@@ -32,7 +32,9 @@ export function volumeHandlers(options: {
           requireLevel(view, VOLUMES_LEVEL, "volume reports");
           const node = view.node(id);
           if (!node) throw removedNodeError(id);
-          const plan: typeof planFirstReport = node.volumeReport ? planVolumeReport : planFirstReport;
+          const plan: typeof planFirstReport = node.volumeReport
+            ? planVolumeReport
+            : planFirstReport;
           return { ...plan(view, node, report), index: view.index };
         });
         if (actions.length === 0) return { kept, index };

@@ -5,7 +5,12 @@ import { volumeLock } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
-import { locksOf, planVolumeReport, type ReportPlan, type VolumeReport } from "../volumes/reports.ts";
+import {
+  locksOf,
+  planVolumeReport,
+  type ReportPlan,
+  type VolumeReport,
+} from "../volumes/reports.ts";
 import { planAdoption } from "./adoption.ts";
 
 /** The maximum number of records of removed nodes. The limit is enforced when a new node first reports. */
@@ -38,7 +43,9 @@ export function planFirstReport(
   return { actions, kept, adopted: { formerNodeId: adoption.formerId, slots: adoption.slots } };
 }
 
-function isCreation(action: StoreAction): action is Extract<StoreAction, { type: "create"; table: "volume" }> {
+function isCreation(
+  action: StoreAction,
+): action is Extract<StoreAction, { type: "create"; table: "volume" }> {
   return action.type === "create" && action.table === "volume";
 }
 
@@ -62,4 +69,3 @@ function pruneRemovedNodes(
     .slice(-REMOVED_NODE_RECORDS_MAX)
     .map(({ id, version }) => ({ type: "remove", table: "volume", id, ifVersion: version }));
 }
-
