@@ -1,4 +1,5 @@
 /** Connects each kind of operation to its driver. A driver's code is imported when it is first needed. */
+import { maintenanceDrivers } from "../maintenance/drivers.ts";
 import { askNode } from "../manager/ask-nodes.ts";
 import type { Drivers } from "../operations/runner.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
@@ -7,12 +8,13 @@ import type { ManagerComponents, Member } from "./lifecycle/state.ts";
 import { queryHandlers } from "./query-handlers.ts";
 
 export function operationDrivers(
-  _life: Lifecycle,
+  life: Lifecycle,
   host: NodeHost,
   member: Member,
   parts: Pick<ManagerComponents, "manager" | "rpc">,
 ): Drivers {
   return {
+    ...maintenanceDrivers({ random: life.random, nowMs: host.clock.nowMs }, parts.manager),
     removal: async (run) => {
       const { driveRemoval } = await import("../inventory/removal-driver.ts");
       const { id: operationId, details } = run.operation;

@@ -39,7 +39,7 @@ import {
   type Availability,
   describeWait,
   mayStopSlot,
-  pinnedNodeProblem,
+  slotObstacle,
   takeSlot,
 } from "../placement/availability.ts";
 import type { Moves } from "./drain.ts";
@@ -175,7 +175,7 @@ function startSlots(round: Round, waiting: readonly Progress[]): Progress[] {
   const order = config.isHighestFirst ? waiting.toReversed() : inStartOrder(waiting);
   // A broken slot that waits for its node must not keep the other slots from being updated.
   const usesParallelism = (item: Progress) =>
-    !isBroken(item) || pinnedNodeProblem(draft.view, service, item.slot.number) === undefined;
+    !isBroken(item) || slotObstacle(draft.view, service, item.slot.number) === undefined;
   let busyCount = [...busy].filter(usesParallelism).length;
   const started: Progress[] = [];
   for (const item of order.sort((a, b) => rank(a) - rank(b))) {
@@ -205,7 +205,7 @@ function availabilityWait(round: Round): string | undefined {
   const service = plannedService(draft, round.service);
   const restarting = new Set([...busy].map(({ slot }) => slot.number));
   const slots = [...availability.unavailable].filter(
-    (slot) => !restarting.has(slot) || pinnedNodeProblem(draft.view, service, slot) !== undefined,
+    (slot) => !restarting.has(slot) || slotObstacle(draft.view, service, slot) !== undefined,
   );
   return slots.length === 0
     ? undefined

@@ -7,11 +7,14 @@ import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
+import { isSlotStopped } from "../objects/stateful.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
+import { volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
 import { movesBeforeShutdown } from "./host-shutdown.ts";
 import { desiredSlots } from "./stateful.ts";
+import { fencesOf } from "./volume-obstacles.ts";
 
 /** The maximum number of slots that a message names. */
 const SLOTS_SHOWN_MAX = 3;
@@ -32,16 +35,18 @@ export function availabilityOf(
   stoppedIds?: ReadonlySet<TaskId>,
 ): Availability {
   const unavailable = desiredSlots(service, tasks);
-  const fenced = view.operations().flatMap((each) => (each.state === "running" ? each.fenced : []));
-  // A fenced task counts at once, before the orchestrator has stopped it.
-  const isFenced = (task: Task) =>
-    fenced.some(
-      ({ nodeId, name }) =>
-        nodeId === task.nodeId &&
-        volumesOf(task, view.node(nodeId)).some((mount) => mount.name === name),
+  const fences = fencesOf(view);
+  // A fenced or stopped task counts at once, before the orchestrator has stopped it.
+  const isSuspended = (task: Task) => {
+    const { nodeId = "", slot } = task;
+    const mounts = fences.size === 0 ? [] : volumesOf(task, view.node(nodeId));
+    return (
+      isSlotStopped(service, slot) ||
+      mounts.some(({ name }) => fences.has(volumeId({ nodeId, name })))
     );
+  };
   for (const task of tasks) {
-    if (isServing(view, task) && !stoppedIds?.has(task.id) && !isFenced(task)) {
+    if (isServing(view, task) && !stoppedIds?.has(task.id) && !isSuspended(task)) {
       unavailable.delete(task.slot);
     }
   }
@@ -79,8 +84,9 @@ export function unavailabilityWait(
 ): string | undefined {
   const limit = maxUnavailableOf(service.spec.Labels);
   if (limit === undefined) return undefined;
-  const availability = availabilityOf(view, service, limit);
-  if (mayStopSlot(availability, slot)) return undefined;
+  const tasks = view.tasksByService(service.id);
+  const availability = availabilityOf(view, service, limit, tasks);
+  if (mayStopSlot(availability, slot) || !desiredSlots(service, tasks).has(slot)) return undefined;
   return describeWait(view, service, limit, [...availability.unavailable]);
 }
 
@@ -95,7 +101,7 @@ export function describeWait(
     .toSorted((a, b) => a - b)
     .slice(0, SLOTS_SHOWN_MAX)
     .map((slot) => {
-      const problem = pinnedNodeProblem(view, service, slot);
+      const problem = slotObstacle(view, service, slot);
       return `${service.spec.Name}.${slot}${problem === undefined ? "" : ` (${problem})`}`;
     });
   const more = slots.length > names.length ? ` and ${slots.length - names.length} more` : "";
@@ -106,12 +112,13 @@ export function describeWait(
   return `waiting for ${names.join(", ")}${more} to become available, because ${rule}`;
 }
 
-/** Returns why the pinned node of a stateful slot cannot start a task, or undefined if it can or there is none. */
-export function pinnedNodeProblem(
+/** Returns why a stateful slot cannot start a task, whatever its spec: it is stopped, or its node is unavailable. */
+export function slotObstacle(
   view: ClusterView,
   service: Service,
   slot: number,
 ): string | undefined {
+  if (isSlotStopped(service, slot)) return "stopped with shoal slots stop";
   const node = view.node(service.slots?.[slot]?.nodeId ?? "");
   if (!node) return undefined;
   const name = `node ${node.description?.Hostname || node.id}`;

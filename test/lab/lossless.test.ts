@@ -1,6 +1,6 @@
 /**
- * Updates, scaling and drains under load must lose no request. SHOAL_LOAD_REQUESTS sets the minimum number of requests;
- * a higher value also adds rounds of updates.
+ * Updates, scaling, drains and rebalancing under load must lose no request. SHOAL_LOAD_REQUESTS sets the minimum number
+ * of requests; a higher value also adds rounds of updates.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
@@ -14,6 +14,9 @@ let lab: Lab;
 
 /** Runs docker on h1 with `line` split at spaces, followed by `more` unsplit. */
 const docker = (line: string, ...more: string[]) => lab.host(1).docker(...line.split(" "), ...more);
+
+const rebalance = (flag: string) =>
+  lab.host(1).tryRun(["shoal", "rebalance", "web", flag].filter(Boolean));
 
 const runningCount = async (service: string) => {
   const listing = "service ps --filter desired-state=running --format";
@@ -36,7 +39,7 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     );
   });
 
-  test("a rolling update, scaling and a drained node lose no request", async () => {
+  test("a rolling update, scaling, a drained node and rebalancing lose no request", async () => {
     const load = startLoad(lab.client.enter(LOAD_COMMAND), {
       targets: lab.hosts.map(({ address }) => ({ host: address, port: PORT })),
       users: 16,
@@ -63,6 +66,17 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     // A drain follows the service's update config, so it moves at most two tasks at a time.
     expect(fewest).toBeGreaterThanOrEqual(8);
     await docker(`node update --availability active ${lab.host(3).name}`);
+    // Rebalancing starts each replacement first, although the service's update order is stop-first.
+    await docker("service update --detach --update-order stop-first web");
+    await waitFor("the update to complete", async () => (await rebalance("--dry-run")).code === 0);
+    const unconfirmed = await rebalance("");
+    expect(unconfirmed).toMatchObject({ code: 1, stderr: expect.stringContaining("--yes") });
+    expect(unconfirmed.stdout.match(/^web\.\d+ +h[12] +h3$/gm)?.length).toBe(3);
+    expect((await rebalance("--yes")).stdout).toContain("Moved 3 tasks");
+    expect(await runningCount("web")).toBe(10);
+    const onThird = await docker(`node ps --filter desired-state=running -q ${emptied}`);
+    expect(onThird.split("\n").length).toBe(3);
+    expect((await rebalance("")).stdout).toContain("No task has to move");
     const result = await load.stop();
     console.log(
       `${result.requestCount} requests over ${result.connectionCount} connections, ${result.failureCount} failed, ${rounds} updates`,

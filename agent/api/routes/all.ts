@@ -8,6 +8,7 @@ import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
 import { EVENT_LOG_ROUTES } from "./event-log.ts";
 import { EVENT_ROUTES } from "./events.ts";
 import { LOG_ROUTES } from "./logs.ts";
+import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
 import { NODE_ROUTES } from "./nodes.ts";
 import { OPERATION_ROUTES } from "./operations.ts";
@@ -33,6 +34,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...EVENT_LOG_ROUTES,
   ...EVENT_ROUTES,
   ...LOG_ROUTES,
+  ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,
   ...NODE_ROUTES,
   ...OPERATION_ROUTES,

@@ -16,6 +16,7 @@ import {
   withEndpoint,
 } from "./endpoint-options.ts";
 import { orExit } from "./or-exit.ts";
+import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
@@ -57,6 +58,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   const volume = program.command("volume");
   volume.description("List, move, back up and restore the volumes of all nodes");
   addVolumeInventoryCommands(volume);
+  addMaintenanceCommands(program);
   addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);

@@ -103,6 +103,8 @@ const RULES: [Access, Kind, string[]][] = [
     ],
   ],
   ["steer", "cluster", ["POST /nodes/:id/update", "DELETE /nodes/:id"]],
+  ["steer", "cluster", ["POST /shoal/v1/nodes/:id/retire"]],
+  ["steer", "shared", ["POST /shoal/v1/rebalance"]],
   ["all", "engine", ["GET /{images/:id/json,plugins/:id/json,volumes/:id}"]],
   [
     "all",
@@ -226,6 +228,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
     "PUT /shoal/v1/stacks/:id": stackBody(),
     "POST /shoal/v1/stacks/:id/plan": stackBody(),
     "POST /shoal/v1/services/:id/slots/:id": { Node: "node2", Force: true },
+    "POST /shoal/v1/nodes/:id/retire": { DryRun: true },
   };
   return method === "POST" || method === "PUT" ? { path, body: bodies[route] ?? {} } : { path };
 }

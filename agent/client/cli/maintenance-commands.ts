@@ -1,0 +1,36 @@
+/** Defines `shoal node retire` and `shoal rebalance`. */
+import { type Command, Option } from "commander";
+import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+
+export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean };
+
+export function addMaintenanceCommands(program: Command): void {
+  const withPlan = (command: Command) =>
+    withEndpoint(command)
+      .addOption(
+        new Option("--dry-run", "Show the plan without changing anything").conflicts("detach"),
+      )
+      .option("-y, --yes", "Do not ask for confirmation")
+      .option("-d, --detach", "Print the operation's ID instead of waiting for it to finish");
+  const effectOf = (flags: PlanFlags) => (flags.dryRun ? "reads" : "changes");
+
+  const node = program.command("node").description("Retire nodes; see docker node for other tasks");
+  withPlan(node.command("retire"))
+    .description("Move a node's volumes to other nodes, and then drain, demote and remove the node")
+    .argument("<node>", "Name, ID or ID prefix")
+    .action((ref: string, flags: PlanFlags, command: Command) =>
+      runWithClient(command, effectOf(flags), async (api) => {
+        const { retireNode } = await import("./maintenance.ts");
+        await retireNode(api, ref, flags);
+      }),
+    );
+  withPlan(program.command("rebalance"))
+    .description("Spread stateless tasks evenly over the nodes, with as few moves as possible")
+    .argument("[service...]", "Move only the tasks of these services")
+    .action((services: string[], flags: PlanFlags, command: Command) =>
+      runWithClient(command, effectOf(flags), async (api) => {
+        const { rebalance } = await import("./maintenance.ts");
+        await rebalance(api, services, flags);
+      }),
+    );
+}

@@ -1,0 +1,249 @@
+/** Plans the removal of a node: where its data and its stateful slots go, and what stays behind. See DESIGN.md. */
+import { ClusterError } from "../errors.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
+import { dataBindPaths } from "../objects/local-data.ts";
+import { MAX_UNAVAILABLE_LABEL, maxUnavailableOf } from "../objects/max-unavailable.ts";
+import type { NodeObject } from "../objects/node.ts";
+import type { Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { isTaskDead } from "../objects/task.ts";
+import { volumeId } from "../objects/volume.ts";
+import { describeVolumes, newVolumeMove } from "../operations/move-request.ts";
+import { type SlotWithData, slotsWithDataOn } from "../operations/move-users.ts";
+import { availabilityOf } from "../placement/availability.ts";
+import { shouldRun } from "../placement/slot.ts";
+import { desiredSlots } from "../placement/stateful.ts";
+import { majority } from "../raft/quorum.ts";
+import { nameOf } from "../scheduler/home.ts";
+import { observeCapacity } from "../scheduler/reserved-capacity.ts";
+import { nodeLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import type { RaftStatus } from "../threads/protocol.ts";
+import { placeTogether, type ServiceSlot } from "./place-together.ts";
+
+/** Slots that move together with their volumes. A stateful slot may have no volumes. */
+type Group = { volumes: string[]; slots: ServiceSlot[] };
+export type RetireMove = Group & { targetId: NodeId };
+
+export type RetirePlan = {
+  /** The moves, in the order in which they run. */
+  moves: RetireMove[];
+  /** The number of other tasks, which the drain reschedules or stops. */
+  drainedCount: number;
+  /** The volumes and host directories that stay on the host. */
+  leftBehind: string[];
+  warnings: string[];
+  /** The reasons why the node cannot be retired. */
+  problems: string[];
+};
+
+export function slotNames(slots: readonly ServiceSlot[]): string {
+  return slots.map(({ service, slot }) => `${service.spec.Name}.${slot}`).join(", ");
+}
+
+/** Plans the node's retirement from the current state, so it also plans the rest of a retirement in progress. */
+export function planRetirement(view: ClusterView, node: NodeObject, nowMs: UnixMs): RetirePlan {
+  const infos = observeCapacity(view, nowMs);
+  infos.delete(node.id);
+  const users = slotsWithDataOn(view, node.id);
+  const groups = groupsOf(view, node, users);
+  const plan: RetirePlan = {
+    moves: [],
+    drainedCount: 0,
+    leftBehind: leftBehind(view, node, groups, users),
+    warnings: availabilityWarnings(view, groups),
+    problems: [],
+  };
+  for (const group of groups) {
+    const veto = (target: NodeObject) => moveProblem(view, group, { node, target, nowMs });
+    const hasRoom = ({ id: nodeId }: NodeObject) =>
+      group.volumes.every((name) => {
+        const copy = view.volume(volumeId({ nodeId, name }));
+        return !copy || copy.stale !== undefined;
+      });
+    const found =
+      groupProblem(view, node, group) ??
+      placeTogether({ view, infos, nowMs }, group.slots, { hasRoom, veto });
+    if (typeof found !== "string") plan.moves.push({ ...group, targetId: found.id });
+    else {
+      const data = group.volumes.length > 0 ? ` with ${describeVolumes(group.volumes)}` : "";
+      plan.problems.push(`${slotNames(group.slots)}${data} cannot move: ${found}`);
+    }
+  }
+  const moving = new Set(groups.flatMap(({ slots }) => slots.map(keyOf)));
+  for (const task of view.tasksByNode(node.id)) {
+    const service = view.service(task.serviceId);
+    if (!service || task.isStandby || !shouldRun(task) || isTaskDead(task.status.state)) continue;
+    const slot = { service, slot: task.slot };
+    if (moving.has(keyOf(slot))) continue;
+    plan.drainedCount += 1;
+    if (!service.spec.Mode.Replicated) continue;
+    const found =
+      service.spec.TaskTemplate.RestartPolicy?.Condition === "none"
+        ? "its restart condition is none"
+        : placeTogether({ view, infos, nowMs }, [slot]);
+    if (typeof found === "string")
+      plan.warnings.push(`${slotNames([slot])} will not run on another node: ${found}`);
+  }
+  if (nodeLevel(node) < VOLUMES_LEVEL) {
+    plan.warnings.push(
+      `${nameOf(node)} runs an older shoal version that does not report its volumes, so unused volumes are not listed`,
+    );
+  }
+  return plan;
+}
+
+/** Returns why the node cannot be demoted, or undefined if it can or is a worker. `raft` is the leader's status. */
+export function demotionProblem(
+  view: ClusterView,
+  node: NodeObject,
+  raft: Pick<RaftStatus, "leaderId" | "members">,
+): string | undefined {
+  if (node.spec.Role === "worker" && node.role === "worker") return undefined;
+  const remaining = raft.members.filter(
+    ({ nodeId, isLearner }) =>
+      !isLearner && nodeId !== node.id && view.node(nodeId)?.spec.Role === "manager",
+  );
+  if (remaining.length === 0) {
+    return `${nameOf(node)} is the last manager: promote another node first (docker node promote NODE)`;
+  }
+  const reachable = remaining.filter(
+    ({ nodeId, isReachable }) => nodeId === raft.leaderId || isReachable !== false,
+  );
+  if (reachable.length >= majority(remaining.length)) return undefined;
+  return `the cluster would lose its quorum, because only ${reachable.length} of the other ${remaining.length} managers can be reached: repair or retire the unreachable managers first`;
+}
+
+function keyOf({ service, slot }: ServiceSlot): string {
+  return `${service.id}/${slot}`;
+}
+
+/** Returns the slots that are running, and that a move would therefore interrupt. */
+export function availableAmong(view: ClusterView, slots: readonly ServiceSlot[]): ServiceSlot[] {
+  return slots.filter(({ service, slot }) => {
+    const tasks = view.tasksByService(service.id);
+    return (
+      desiredSlots(service, tasks).has(slot) &&
+      !availabilityOf(view, service, 0, tasks).unavailable.has(slot)
+    );
+  });
+}
+
+function groupsOf(view: ClusterView, node: NodeObject, users: readonly SlotWithData[]): Group[] {
+  const usersByVolume = new Map<string, SlotWithData[]>();
+  for (const user of users)
+    for (const name of user.volumes) usersByVolume.getOrInsert(name, []).push(user);
+  const groups: Group[] = [];
+  const grouped = new Set<string>();
+  for (const first of users) {
+    // A global service has its own data on every node, which is not moved.
+    if (first.slot === 0 || grouped.has(keyOf(first))) continue;
+    const slots = new Set([first]);
+    for (const user of slots) {
+      grouped.add(keyOf(user));
+      for (const other of user.volumes.flatMap((name) => usersByVolume.get(name) ?? []))
+        slots.add(other);
+    }
+    groups.push({
+      slots: [...slots],
+      volumes: [...new Set([...slots].flatMap(({ volumes }) => volumes))].sort(),
+    });
+  }
+  for (const service of view.services().filter(({ spec }) => isStateful(spec))) {
+    for (const slot of desiredSlots(service, view.tasksByService(service.id))) {
+      if (service.slots?.[slot]?.nodeId !== node.id || grouped.has(keyOf({ service, slot })))
+        continue;
+      groups.push({ slots: [{ service, slot }], volumes: [] });
+    }
+  }
+  // Slots that are not running go first, because the other slots' availability limit may wait for them.
+  const running = groups.filter(({ slots }) => availableAmong(view, slots).length > 0);
+  return [...groups.filter((group) => !running.includes(group)), ...running];
+}
+
+/** Returns an obstacle to the move that does not depend on its target. */
+function groupProblem(
+  view: ClusterView,
+  node: NodeObject,
+  { volumes, slots }: Group,
+): string | undefined {
+  if (volumes.length > 0 && node.status.state !== "ready") {
+    return `${nameOf(node)} is ${node.status.state}. Bring it back, or give up its data with docker node rm`;
+  }
+  const byService = Map.groupBy(availableAmong(view, slots), ({ service }) => service.id);
+  for (const together of byService.values()) {
+    const limit = maxUnavailableOf(together[0]?.service.spec.Labels) ?? together.length;
+    if (together.length > limit) {
+      return `${slotNames(together)} would stop together, but ${MAX_UNAVAILABLE_LABEL} is ${limit}. Raise that label`;
+    }
+  }
+  return undefined;
+}
+
+function moveProblem(
+  view: ClusterView,
+  { volumes: names }: Group,
+  { node, target, nowMs }: { node: NodeObject; target: NodeObject; nowMs: UnixMs },
+): string | undefined {
+  if (names.length === 0) return undefined;
+  try {
+    newVolumeMove(view, { id: "", sourceId: node.id, targetId: target.id, names, nowMs });
+    return undefined;
+  } catch (error) {
+    // The plan already names the volumes and the source.
+    if (error instanceof ClusterError) return error.message.replace(/^cannot move .*?: /, "");
+    throw error;
+  }
+}
+
+function leftBehind(
+  view: ClusterView,
+  node: NodeObject,
+  groups: readonly Group[],
+  users: readonly SlotWithData[],
+): string[] {
+  const moving = new Set(groups.flatMap(({ volumes }) => volumes));
+  const volumes = view
+    .volumesByNode(node.id)
+    .filter(({ name }) => !moving.has(name))
+    .map(({ name, stale, users: former }) => {
+      const global = users.find((user) => user.volumes.includes(name))?.service.spec.Name;
+      if (global !== undefined)
+        return `volume ${name} (this node's data of the global service ${global})`;
+      if (stale)
+        return `volume ${name} (${stale.reason === "moved" ? `moved to ${stale.movedTo}` : "incomplete"})`;
+      const last = former.at(-1)?.serviceName;
+      return `volume ${name} (unused${last === undefined ? "" : `, last used by ${last}`})`;
+    });
+  const services = new Map<string, Service>();
+  for (const { serviceId } of view.tasksByNode(node.id)) {
+    const service = view.service(serviceId);
+    if (service) services.set(service.id, service);
+  }
+  for (const { service } of groups.flatMap(({ slots }) => slots)) services.set(service.id, service);
+  const directories = [...services.values()].flatMap(({ spec }) =>
+    dataBindPaths(spec.TaskTemplate).map(
+      (path) => `host directory ${path} (written by ${spec.Name})`,
+    ),
+  );
+  return [...volumes, ...directories];
+}
+
+/** Warns about services of which a move would stop one replica while another is already unavailable. */
+function availabilityWarnings(view: ClusterView, groups: readonly Group[]): string[] {
+  const slots = groups.flatMap((group) => group.slots);
+  const moving = new Set(slots.map(keyOf));
+  const services = new Map(availableAmong(view, slots).map(({ service }) => [service.id, service]));
+  return [...services.values()].flatMap((service) => {
+    const down = [...availabilityOf(view, service, 0).unavailable].filter(
+      (slot) => !moving.has(keyOf({ service, slot })),
+    );
+    const limit = maxUnavailableOf(service.spec.Labels);
+    if (down.length < (limit ?? 1)) return [];
+    const effect =
+      limit === undefined
+        ? `the move stops another. To make it wait, set the label ${MAX_UNAVAILABLE_LABEL}`
+        : `its move waits (${MAX_UNAVAILABLE_LABEL} is ${limit})`;
+    return `${service.spec.Name} has ${down.length} unavailable ${down.length === 1 ? "replica" : "replicas"}, and ${effect}`;
+  });
+}

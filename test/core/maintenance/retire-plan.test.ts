@@ -1,0 +1,169 @@
+import { describe, expect, test } from "bun:test";
+import { PLANNERS } from "../../../core/leader/planners.ts";
+import {
+  demotionProblem,
+  planRetirement,
+  slotNames,
+} from "../../../core/maintenance/retire-plan.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import { putVolume } from "../../../core/volumes/hand-over.ts";
+import {
+  aNode,
+  aService,
+  aState,
+  type NodeOptions,
+  runToQuiet,
+  type ServiceOptions,
+  START_MS,
+  setAvailability,
+  setNodeState,
+} from "../../fixtures/cluster.ts";
+
+const STATEFUL = { "shoal.stateful": "true" };
+
+/** Returns a service with the given mounts. A source that starts with a slash is a host directory. */
+function mounting(name: string, sources: string[], options: ServiceOptions = {}): Service {
+  const service = aService(name, { replicas: 1, ...options });
+  service.spec.TaskTemplate.ContainerSpec.Mounts = sources.map((Source, index) => ({
+    Type: Source.startsWith("/") ? "bind" : "volume",
+    Source,
+    Target: `/mnt/${index}`,
+  }));
+  return service;
+}
+
+/** Starts the services on n1, which has the given volumes, and then adds the other nodes. */
+function running(
+  services: Service[],
+  volumes: string[],
+  others: NodeOptions[] = [{ id: "n2" }, { id: "n3" }],
+) {
+  const cluster = aState({ nodes: [aNode({ id: "n1", cpus: 16 })], services });
+  const node = (id = "n1") => cluster.view.node(id) ?? expect.unreachable();
+  const addVolume = (id: string, name: string) =>
+    cluster.apply([putVolume(cluster.view, node(id), name, {})], START_MS);
+  for (const name of volumes) addVolume("n1", name);
+  const settle = () => runToQuiet(cluster, { planners: PLANNERS, isTogether: true });
+  settle();
+  for (const { id, ...options } of others) {
+    const object = { ...aNode({ id, ...options }), level: 3 };
+    cluster.apply([{ type: "create", table: "node", object }], START_MS);
+  }
+  cluster.apply([{ type: "update", table: "node", id: "n1", set: { level: 3 } }], START_MS);
+  const plan = () => {
+    const { moves, ...rest } = planRetirement(cluster.view, node(), START_MS);
+    return {
+      ...rest,
+      moves: moves.map(
+        (move) => `${slotNames(move.slots)} [${move.volumes.join()}] ${move.targetId}`,
+      ),
+    };
+  };
+  return { cluster, plan, addVolume, settle };
+}
+
+describe("a retirement plan", () => {
+  test("moves services that share volumes together, and lists the data that stays", () => {
+    const { plan } = running(
+      [
+        mounting("a", ["one", "two"]),
+        mounting("b", ["two"]),
+        mounting("c", ["/srv/c"], { labels: STATEFUL }),
+        aService("web", { replicas: 2 }),
+        {
+          ...mounting("agent", ["cache"]),
+          spec: { ...mounting("agent", ["cache"]).spec, Mode: { Global: {} } },
+        },
+      ],
+      ["one", "two", "old", "cache"],
+    );
+    expect(plan()).toEqual({
+      moves: [expect.stringMatching(/^[ab]\.1, [ab]\.1 \[one,two\] n2$/), "c.1 [] n3"],
+      drainedCount: 3,
+      leftBehind: [
+        "volume cache (this node's data of the global service agent)",
+        "volume old (unused)",
+        "host directory /srv/c (written by c)",
+      ],
+      warnings: [],
+      problems: [],
+    });
+  });
+
+  test("counts the capacity that earlier moves take", () => {
+    const names = ["a", "b", "c"];
+    const { moves, problems } = running(
+      names.map((name) => mounting(name, [name], { reserve: { cpus: 3 } })),
+      names,
+    ).plan();
+    expect(moves.map((move) => move.slice(-2))).toEqual(["n2", "n3"]);
+    expect(problems).toEqual([
+      expect.stringContaining("cannot move: no suitable node (insufficient resources on 2 nodes)"),
+    ]);
+  });
+
+  test("respects constraints, and never chooses a node with another volume of the same name", () => {
+    const db = mounting("db", ["data"], { placement: { Constraints: ["node.id!=n2"] } });
+    const { plan, addVolume } = running([db], ["data"]);
+    expect(plan().moves).toEqual(["db.1 [data] n3"]);
+    addVolume("n3", "data");
+    expect(plan().problems).toEqual([
+      expect.stringContaining("1 node has another volume of the same name"),
+    ]);
+  });
+
+  test("moves the stopped slots of a node that is already drained", () => {
+    const db = mounting("db", ["data-{{.Task.Slot}}"], { replicas: 2, labels: STATEFUL });
+    const { cluster, plan, settle } = running([db], ["data-1", "data-2"]);
+    setAvailability(cluster, "n1", "drain", START_MS);
+    settle();
+    expect(plan().moves).toEqual(["db.1 [data-1] n2", "db.2 [data-2] n3"]);
+  });
+
+  test("refuses a node that is down only if it has data in use", () => {
+    const { cluster, plan } = running([mounting("db", ["data"], { labels: STATEFUL })], ["data"]);
+    setNodeState(cluster, "n1", "down", START_MS);
+    expect(plan().problems).toEqual([expect.stringContaining("host-n1 is down")]);
+    const empty = running([aService("web", { replicas: 1 })], ["old"]);
+    setNodeState(empty.cluster, "n1", "down", START_MS);
+    expect(empty.plan().problems).toEqual([]);
+  });
+
+  test("refuses to stop more replicas together than their limit allows", () => {
+    const { plan } = running(
+      [mounting("db", ["data"], { replicas: 2, labels: { "shoal.max-unavailable": "1" } })],
+      ["data"],
+    );
+    expect(plan().problems).toEqual([expect.stringContaining("would stop together")]);
+  });
+
+  test("warns about stateless tasks that fit nowhere else", () => {
+    const { plan } = running([aService("big", { replicas: 1, reserve: { cpus: 8 } })], []);
+    expect(plan()).toMatchObject({
+      problems: [],
+      warnings: [expect.stringContaining("big.1 will not run on another node")],
+    });
+  });
+});
+
+test.each([
+  [[true], "is the last manager"],
+  [[true, true], undefined],
+  [[true, true, false], "would lose its quorum"],
+  [[false, true, true], undefined],
+])(
+  "the first of the managers with reachability %j has the demotion problem %p",
+  (reachable, problem) => {
+    const members = reachable.map((isReachable, i) => ({
+      nodeId: `n${i + 1}`,
+      addr: "",
+      isLearner: false,
+      isReachable,
+    }));
+    const nodes = members.map(({ nodeId: id }) => aNode({ id, role: "manager" }));
+    const found = demotionProblem(aState({ nodes }).view, aNode({ id: "n1", role: "manager" }), {
+      members,
+    });
+    expect(found).toEqual(problem && expect.stringContaining(problem));
+  },
+);
