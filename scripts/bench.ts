@@ -10,6 +10,7 @@ import { measureOrchestrate } from "./bench/orchestrate.ts";
 import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
 import { measureScale } from "./bench/scale.ts";
+import { measureVolume } from "./bench/volume.ts";
 
 export type BenchRow = { name: string; unit: string; ours: number; peer?: number; ratio?: number };
 
@@ -21,6 +22,7 @@ const BENCHES: Record<string, (flags: readonly string[]) => Promise<BenchRow[]>>
   mesh: measureMesh,
   raft: measureRaft,
   scale: measureScale,
+  volume: measureVolume,
 };
 
 const [name = "", ...flags] = process.argv.slice(2);

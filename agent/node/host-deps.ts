@@ -130,17 +130,20 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
   };
   return {
     ...serveQueries(queryHandlers(host, member)),
-    ...streamHandlers((request) =>
-      dialManager(
+    ...streamHandlers(async (request) => {
+      const moves =
+        request.protocol === "volume-move" ? await import("./volume-moves.ts") : undefined;
+      return dialManager(
         request,
         member.tls,
         {
           http: host.options.serveLine,
           logs: (socket) => serveLogs(socket, host.logSource.open),
+          "volume-move": moves && ((socket) => moves.serveMoveStream(host, member, socket)),
         },
         { managerIds },
-      ),
-    ),
+      );
+    }),
   };
 }
 

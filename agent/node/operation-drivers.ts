@@ -15,6 +15,7 @@ export function operationDrivers(
 ): Drivers {
   return {
     ...maintenanceDrivers({ random: life.random, nowMs: host.clock.nowMs }, parts.manager),
+    move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),
     removal: async (run) => {
       const { driveRemoval } = await import("../inventory/removal-driver.ts");
       const { id: operationId, details } = run.operation;

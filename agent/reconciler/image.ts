@@ -22,6 +22,8 @@ import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Docker } from "./docker.ts";
 import type { Seed } from "./site-seeds.ts";
 
+export type ImageSpec = Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">;
+
 export type Images = {
   /**
    * Resolves when the image is present.
@@ -30,10 +32,7 @@ export type Images = {
    * `unavailable` if the engine is down. The error has the reason `rate-limited` if pulls are paused because of the
    * registry's rate limit.
    */
-  ensure(
-    spec: Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">,
-    onFetch?: () => void,
-  ): Promise<void>;
+  ensure(spec: ImageSpec, onFetch?: () => void): Promise<void>;
 };
 
 export type ImageOptions = {

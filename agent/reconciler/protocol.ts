@@ -7,6 +7,7 @@ import type { NodeDescription } from "../../core/objects/node.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
 import type { ClockError } from "../../net/pki/identity.ts";
 import type { LocalUsage } from "../../net/rpc/methods.ts";
+import type { ImageSpec } from "./image.ts";
 import type { RemoteTask } from "./start-order.ts";
 
 export type ReconcilerInput =
@@ -37,6 +38,8 @@ export type ReconcilerInput =
    * it may remove the attachment's network as unused. The response is `kept`.
    */
   | { type: "is-kept"; attachmentId: string }
+  /** Pulls an image as for a task, before a volume move stops anything. The response is `done`. */
+  | { type: "ensure-image"; image: ImageSpec }
   /**
    * Sent when the agent has connected to a manager. The reconciler then inspects the containers and reports every
    * task's status again.

@@ -9,7 +9,7 @@ import { apiSocketsOf } from "./api-socket.ts";
 import { createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./reboot-detection.ts";
-import { createImages } from "./image.ts";
+import { createImages, type Images } from "./image.ts";
 import { openLocalStore } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
@@ -36,6 +36,7 @@ const UNDERLAY_MTU = 1_500;
 /** Serves the reconciler protocol (protocol.ts) in this worker thread. */
 export function startReconcilerWorker(): void {
   let reconciler: Reconciler | undefined;
+  let images: Images | undefined;
   let sampler: Sampler | undefined;
   const running = (): Reconciler => {
     assert(reconciler, "init must be the reconciler's first message");
@@ -49,9 +50,10 @@ export function startReconcilerWorker(): void {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
           const docker = createDocker(engineSocket);
+          images = createImages(docker, { seed: seeds.seed });
           reconciler = startReconciler({
             docker,
-            images: createImages(docker, { seed: seeds.seed }),
+            images,
             plugins: createPlugins(engineSocket),
             ...(apiSocket === undefined ? {} : { sockets: apiSocketsOf(engineSocket, apiSocket) }),
             networks: createDockerNetworks(docker, UNDERLAY_MTU, () =>
@@ -79,6 +81,10 @@ export function startReconcilerWorker(): void {
           return { type: "use", use: await sampler.usage(input.past) };
         case "is-kept":
           return { type: "kept", isKept: running().keepsNetworkOf(input.attachmentId) };
+        case "ensure-image":
+          assert(images, "init must be the reconciler's first message");
+          await images.ensure(input.image);
+          return { type: "done" };
         case "report-all":
           running().reportAll();
           return undefined;

@@ -36,6 +36,8 @@ const PROTOCOLS = {
    * relaying through the leader.
    */
   logs: { timeoutMs: 3_000, streamsMax: 2_000, openingMax: 32 },
+  /** The leader's calls to the two nodes of a volume move (agent/volume-move). */
+  "volume-move": { timeoutMs: OPEN_TIMEOUT_MS, streamsMax: 2_000, openingMax: 32 },
 };
 export type StreamProtocol = keyof typeof PROTOCOLS;
 export type StreamRequest = RpcMethods["stream-open"]["params"];

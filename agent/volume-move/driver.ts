@@ -42,7 +42,7 @@ export async function driveMove(run: MoveRun, deps: MoveDeps): Promise<void> {
     const [from, to] = [hostOf(run, sourceId), hostOf(run, targetId)];
     throw new ClusterError(
       error.code,
-      `${error.message}. The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with "${removeCommand(volumes, to)}"`,
+      `${error.message}. The data stays on ${from}. Run the move again to resume it, or delete the incomplete copy with ${removeCommands(volumes, to)}`,
     );
   }
 }
@@ -185,7 +185,7 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
       requireUsersCanFollow(view, details, nowMs());
       return {
         state: "done",
-        message: `Moved ${describeVolumes(volumes)} to ${to}. The old data on ${from} is kept, and no task will use it. Delete it with "${removeCommand(volumes, from)}".`,
+        message: `Moved ${describeVolumes(volumes)} to ${to}. The old data on ${from} is kept, and no task will use it. Delete it with ${removeCommands(volumes, from)}.`,
         actions: handOver(view, {
           sourceId,
           target: nodesOf(view, details).target,
@@ -244,6 +244,6 @@ function hostOf(run: MoveRun, nodeId: NodeId): string {
   return run.read((view) => hostIn(view, nodeId));
 }
 
-function removeCommand(volumes: readonly string[], hostname: string): string {
-  return `shoal volume rm ${volumes.join(" ")} --node ${hostname}`;
+function removeCommands(volumes: readonly string[], hostname: string): string {
+  return volumes.map((name) => `"shoal volume rm ${name} --node ${hostname}"`).join(" and ");
 }

@@ -1,8 +1,8 @@
 /** The calls that the move driver makes to the nodes. remote-nodes.ts implements them over streams. */
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { Labels } from "../../core/objects/object-meta.ts";
-import type { ContainerSpec } from "../../core/objects/task.ts";
 import type { VolumeCopy } from "../../core/objects/volume.ts";
+import type { ImageSpec } from "../reconciler/image.ts";
 
 export type CopyFacts = {
   /** The free space on the file system that holds the node's volumes. */
@@ -20,7 +20,6 @@ export type CopyFacts = {
   };
 };
 
-export type ImageSpec = Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">;
 export type Transfer = { sourceId: NodeId; targetId: NodeId; name: string };
 
 export type CopyOptions = {

@@ -34,8 +34,8 @@ export type MoveRequest = {
   stacks?: readonly string[] | undefined;
 };
 
-/** The scheduler's filters about volumes reject the target until the move has finished, so they are not checked. */
-const isAboutVolumes = (filterName: string) => filterName.includes("volume");
+/** The volume filter rejects the target until the move has finished, so it is not checked. */
+const isAboutVolumes = (filterName: string) => filterName === "volume";
 
 /**
  * Returns a new operation that moves the volumes. Its driver makes the checks that need the nodes, such as free space.

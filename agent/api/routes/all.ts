@@ -21,6 +21,7 @@ import { TASK_ROUTES } from "./tasks.ts";
 import { UPGRADE_ROUTES } from "./upgrade.ts";
 import { USAGE_ROUTES } from "./usage.ts";
 import { VOLUME_INVENTORY_ROUTES } from "./volume-inventory.ts";
+import { VOLUME_MOVE_ROUTES } from "./volume-moves.ts";
 import { VOLUME_ROUTES } from "./volumes.ts";
 import { buildOpenApi } from "./openapi.ts";
 import { route, type ServedRoute } from "./route.ts";
@@ -48,6 +49,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...USAGE_ROUTES,
   ...VOLUME_INVENTORY_ROUTES,
   ...VOLUME_ROUTES,
+  ...VOLUME_MOVE_ROUTES,
   route({
     method: "GET",
     path: "/shoal/v1/openapi.json",

@@ -18,6 +18,7 @@ import {
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
+import { addVolumeMoveCommand } from "./volume-move-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
 import { addSystemdCommands } from "./systemd.ts";
@@ -59,6 +60,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   volume.description("List, move, back up and restore the volumes of all nodes");
   addVolumeInventoryCommands(volume);
   addMaintenanceCommands(program);
+  addVolumeMoveCommand(volume);
   addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);

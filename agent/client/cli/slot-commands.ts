@@ -21,7 +21,7 @@ export function addSlotCommands(program: Command): void {
     );
   withEndpoint(slots.command("move"))
     .description(
-      "Move a slot (a numbered replica of a stateful service) to another node; its volumes are not moved",
+      "Move a slot (a numbered replica of a stateful service) to another node; its volumes move only with --with-data",
     )
     .argument("<service>")
     .argument("<slot>", "Slot number")
@@ -30,14 +30,20 @@ export function addSlotCommands(program: Command): void {
       "--force",
       "Move the replica even if the target node cannot run it now; its task stays pending until the node can",
     )
+    .option("--with-data", "Copy the slot's volumes to the node too; requires --node")
+    .option("--detach", "With --with-data, print the operation's ID instead of waiting for it")
     .action(
       (
         service: string,
         slot: string,
-        flags: { node?: string; force?: boolean },
+        flags: { node?: string; force?: boolean; withData?: boolean; detach?: boolean },
         command: Command,
       ) =>
         runWithClient(command, "changes", async (api) => {
+          if (flags.withData || flags.detach) {
+            const { moveSlotWithData } = await import("./volume-moves.ts");
+            return moveSlotWithData(api, service, slot, flags);
+          }
           const { moveSlot } = await import("./slots.ts");
           await moveSlot(api, service, slot, flags);
         }),

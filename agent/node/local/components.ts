@@ -30,6 +30,7 @@ import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./off
 import { createSite } from "./site.ts";
 import { readEngineDns } from "../../host/engine-dns.ts";
 import { createEngine } from "../../engine/client.ts";
+import type { ImageSpec } from "../../reconciler/image.ts";
 import type { Logger } from "../../host/logger.ts";
 import type {
   ReconcilerResponse,
@@ -44,6 +45,7 @@ import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
  */
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
+const PULL_TIMEOUT_MS = 60 * 60_000;
 const USAGE_TIMEOUT_MS = 5_000;
 const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
 /**
@@ -67,6 +69,8 @@ export type LocalComponents = {
    * reconciler will not remove the attachment's network as unused.
    */
   keepsNetworkOf(attachmentId: string): Promise<boolean>;
+  /** Pulls the image unless the engine has it, with the rules and the site cache that tasks use. */
+  ensureImage(image: ImageSpec): Promise<void>;
   /** Call after a standalone container was created, connected or disconnected. */
   refreshContainerDns: ContainerDns["refresh"];
   /**
@@ -299,7 +303,7 @@ function workerQueries({
   mesh,
 }: LocalWorkers): Pick<
   LocalComponents,
-  "describe" | "keepsNetworkOf" | "use" | "askMesh" | "stopTasks"
+  "describe" | "keepsNetworkOf" | "ensureImage" | "use" | "askMesh" | "stopTasks"
 > {
   return {
     stopTasks: async () => {
@@ -325,6 +329,9 @@ function workerQueries({
       );
       assert(response.type === "kept", "unexpected response to is-kept");
       return response.isKept;
+    },
+    ensureImage: async (image) => {
+      await reconciler.request({ type: "ensure-image", image }, { timeoutMs: PULL_TIMEOUT_MS });
     },
     use: async (past) => {
       const historyOption = past === undefined ? {} : { past };

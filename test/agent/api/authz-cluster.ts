@@ -73,6 +73,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
     "node",
     makeNode("node2", "beta", { status: { state: "down", message: "", addr: "" } }),
   );
+  ports.put("node", makeNode("node3", "gamma"));
   for (const owner of OWNERS) await addObjects(cluster, owner);
   addReports(cluster);
 
@@ -233,6 +234,17 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
     hostname: "h9",
     ...(owner === "loner" ? {} : { stack: owner }),
     users: [{ serviceName: `${owner}_removed`, slot: 1 }],
+  });
+  const data = { nodeId: NODE_ID, name: `${owner}_data` };
+  cluster.ports.rows.put("volume", {
+    id: volumeId(data),
+    version: 1,
+    createdAtMs: 1,
+    updatedAtMs: 1,
+    ...data,
+    hostname: "alpha",
+    ...(owner === "loner" ? {} : { stack: owner }),
+    users: [{ serviceName: `${owner}_web`, slot: 1 }],
   });
   if (owner === "loner") return;
   for (const tag of [1, 2]) {

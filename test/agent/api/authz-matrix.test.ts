@@ -79,6 +79,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
       "POST /shoal/v1/operations/:id/cancel",
       "DELETE /shoal/v1/volumes/:id",
+      "POST /shoal/v1/{volumes/:id,services/:id/slots/:id}/move",
     ],
   ],
   ["steer", "network", ["DELETE /networks/:id"]],
@@ -218,6 +219,8 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
   if (route === "POST /nodes/:id/update")
     return update(rows.node("node2"), rows.node("node2")?.spec);
   if (route === "DELETE /shoal/v1/volumes/:id") return { path: `${path}?node=h9&force=1` };
+  if (route.endsWith("/move"))
+    return { path: path.replace("_old/", "_data/"), body: { Node: "node3" } };
   if (route === "GET /networks/:id") return { path: `${path}?verbose=true` };
   if (path.endsWith("/logs")) return { path: `${path}?stdout=1` };
   const bodies: Record<string, unknown> = {

@@ -379,6 +379,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     describe: () => reconciler.describe(),
     refreshContainerDns: async () => undefined,
     keepsNetworkOf: async (attachmentId) => reconciler.keepsNetworkOf(attachmentId),
+    ensureImage: async () => undefined,
     use: async () => ({ tasks: [] }),
     reportAll: () => toReconciler(() => reconciler.reportAll()),
     managersLost: () => toReconciler(() => reconciler.managersLost()),

@@ -1,0 +1,58 @@
+/** The requests of the `volume-move` stream protocol. They name a volume, and never a path or an rsync option. */
+import type { Readable, Writable } from "node:stream";
+import { z } from "zod";
+
+/** Docker's rule for the names of local volumes. */
+const name = z.string().regex(/^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$/);
+const labels = z.record(z.string(), z.string());
+const pass = { name, isFinal: z.boolean(), isChecksummed: z.boolean() };
+
+export const requestSchema = z.discriminatedUnion("type", [
+  z.object({ type: z.literal("inspect"), name }),
+  z.object({
+    type: z.literal("pull"),
+    image: z.string(),
+    registryAuth: z.string().optional(),
+    policy: z.string().optional(),
+  }),
+  z.object({ type: z.literal("create"), name, labels }),
+  z.object({ type: z.literal("send"), ...pass }),
+  z.object({ type: z.literal("receive"), ...pass }),
+  /** These two compare the contents of recently changed files, and write nothing. */
+  z.object({ type: z.literal("send-checksums"), name, sinceMs: z.number().int().nonnegative() }),
+  z.object({ type: z.literal("receive-checksums"), name }),
+  z.object({ type: z.literal("digest"), name }),
+]);
+export type MoveRequest = z.infer<typeof requestSchema>;
+
+/** The first message of a stream. `term` is the Raft term of the leader that sends it. */
+export const callSchema = z.object({ term: z.number(), request: requestSchema });
+export type MoveCall = z.infer<typeof callSchema>;
+
+export const RESULT_SCHEMAS = {
+  inspect: z.object({
+    freeBytes: z.number(),
+    idMapping: z.string(),
+    volume: z
+      .object({
+        labels,
+        usedBytes: z.number(),
+        largestBytes: z.number(),
+        apparentBytes: z.number(),
+      })
+      .exactOptional(),
+  }),
+  pull: z.object({}),
+  create: z.object({}),
+  send: z.object({ startedAtMs: z.number() }),
+  receive: z.object({}),
+  "send-checksums": z.object({ differingCount: z.number() }),
+  "receive-checksums": z.object({}),
+  digest: z.object({ entryCount: z.number(), digest: z.string() }),
+} satisfies Record<MoveRequest["type"], z.ZodType>;
+export type ResultOf<Type extends MoveRequest["type"]> = z.infer<(typeof RESULT_SCHEMAS)[Type]>;
+
+/** The bytes that a node's rsync reads and writes. */
+export type Pipes = { input: Readable; output: Writable };
+/** Runs a call on one node. Aborting `signal` stops the node's work. */
+export type CallHandler = (call: MoveCall, pipes: Pipes, signal: AbortSignal) => Promise<unknown>;
