@@ -1,8 +1,12 @@
 /** Chooses a node for a task from the nodes that hold its data. See core/volumes/DESIGN.md. */
 import type { NodeId } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
-import type { NodeObject } from "../objects/node.ts";
+import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
+import { hasLeft, type NodeObject } from "../objects/node.ts";
+import { volumeLock } from "../objects/operation.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
+import type { VolumeCopy } from "../objects/volume.ts";
+import { staysOnDisconnect } from "../objects/when-silent.ts";
 import type { Place } from "../placement/data-places.ts";
 import {
   FILTERS,
@@ -37,7 +41,7 @@ export function chooseNearData(
     const chosen = candidates.find(({ info }) => !failedFilter(requirements, info));
     if (chosen) return { info: chosen.info };
     for (const { place, info } of candidates) {
-      const reason = temporaryObstacle(view, task, requirements, info);
+      const reason = temporaryObstacle(view, task, requirements, { info, place });
       if (reason === undefined) continue;
       const wait = `waiting for node ${nameOf(info.node)}, which holds volume ${place.name}: ${reason}`;
       return { wait, nodeId: place.nodeId };
@@ -52,25 +56,44 @@ function keepsSpread({ serviceId, specVersion }: Task, info: NodeInfo): boolean 
   return !info.countByService.get(serviceId) && failureCount < FAILURES_MAX;
 }
 
-/** Returns why the node cannot run the task now, if the cause goes away without a user. */
+/** Returns why the node cannot run the task now, if the task should wait for it. */
 function temporaryObstacle(
   view: ClusterView,
   task: Task,
   requirements: TaskRequirements,
-  info: NodeInfo,
+  { info, place }: { info: NodeInfo; place: Place },
 ): string | undefined {
   const { node } = info;
   const obstacle = requirements.volumeObstacle?.(node);
   // An operation can end by moving the data, so the state of this node does not matter.
   if (obstacle) return obstacle.isTemporary ? `${obstacle.text}; ${obstacle.fix}` : undefined;
+  // A failover during a move would leave the task on an empty volume, next to which the moved data would be useless.
+  if (isBeingMoved(view, place)) return "the volume is being moved";
   const vacated = view
     .tasksByNode(node.id)
     .filter((other) => isPredecessor(other, task))
     .reduce(withoutTask, info);
   const failed = FILTERS.filter((filter) => !filter.check(requirements, vacated));
   if (failed.length === 0) return "the previous task has to stop first";
-  const isOnlyAbsent = failed.every(({ name }) => name === "ready") && mayReturnSoon(node);
-  return isOnlyAbsent ? `the node's state is ${node.status.state}` : undefined;
+  const isOnlyAbsent =
+    failed.every(({ name }) => name === "ready") && node.spec.Availability === "active";
+  if (!isOnlyAbsent) return undefined;
+  const absence = `the node's state is ${node.status.state}`;
+  if (mayReturnSoon(node)) return absence;
+  // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
+  const mustStay = shutdownPhaseOf(node) !== undefined || staysOnDisconnect(task.serviceLabels);
+  if (place.kind !== "own" || !mustStay || hasLeft(node)) return undefined;
+  return `${absence}; bring it back, or drain it to move the task without its data`;
+}
+
+function isBeingMoved(view: ClusterView, copy: VolumeCopy): boolean {
+  const lock = volumeLock(copy);
+  return view
+    .operations()
+    .some(
+      ({ state, details, locks }) =>
+        state === "running" && details.kind === "move" && locks.includes(lock),
+    );
 }
 
 function isPredecessor({ serviceId, slot, status, isStandby }: Task, task: Task): boolean {
@@ -82,5 +105,5 @@ function isPredecessor({ serviceId, slot, status, isStandby }: Task, task: Task)
 function mayReturnSoon(node: NodeObject): boolean {
   const { state } = node.status;
   const isAbsent = state === "unknown" || state === "disconnected";
-  return isAbsent && node.spec.Availability === "active" && !engineOutageOf(node);
+  return isAbsent && !engineOutageOf(node);
 }

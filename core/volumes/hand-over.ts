@@ -1,4 +1,5 @@
 /** Builds the store actions that make another node's copies of some volumes the current ones. */
+import { ClusterError } from "../errors.ts";
 import type { NodeId } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
@@ -34,6 +35,8 @@ export function putVolume(
  * Returns the actions that mark the source's copies as stale, transfer their users to the target's copies, and pin the
  * stateful slots that use them to the target. Propose them in mode `all`, together with the end of the operation. The
  * source node may be gone.
+ * @throws {ClusterError} if a source copy is stale. Another operation can end between the validation of a request and
+ * the creation of its operation.
  */
 export function handOver(
   view: ClusterView,
@@ -43,6 +46,12 @@ export function handOver(
   const actions = names.flatMap((name): StoreAction[] => {
     const old = view.volume(volumeId({ nodeId: sourceId, name }));
     if (!old) return [putVolume(view, target, name, {})];
+    if (old.stale) {
+      throw new ClusterError(
+        "failed-precondition",
+        `the copy of ${name} on ${old.hostname} has become stale; find the current copy with "shoal volume ls ${name}"`,
+      );
+    }
     const { id, users, stack, lastBackup } = old;
     return [
       { type: "update", table: "volume", id, set: { stale: { reason: "moved", movedTo } } },

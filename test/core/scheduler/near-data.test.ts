@@ -188,6 +188,16 @@ describe("a replacement task", () => {
     expect(world.nodesOf("db")).toEqual(["n1"]);
   });
 
+  test("waits through an update for a down node, with when-silent=stay", () => {
+    const world = aWorld();
+    world.create(withVolume("db", "data", { labels: { "shoal.when-silent": "stay" } }));
+    world.setState("n1", "down");
+    world.update("db");
+    expect(world.newest("db").status.err).toContain("drain it to move the task without its data");
+    world.setState("n1", "ready");
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
   test("announces that a start-first update has two writers", () => {
     const world = aWorld();
     const spec = withVolume("db", "data", { update: { Order: "start-first" } });
