@@ -392,4 +392,20 @@ export const MUTATIONS: readonly Mutation[] = [
     replace:
       "    const settled = membership.waitForChange(LEADER_POLL_MS).then((isSettled = true) => {",
   },
+  {
+    name: "a handover does not repin stateful slots",
+    simulator: "cluster",
+    profile: "volumes",
+    file: "core/volumes/hand-over.ts",
+    find: "  return [...actions, ...repinSlots(view, { sourceId, targetId: target.id, names })];",
+    replace: "  return actions;",
+  },
+  {
+    name: "a replacement task ignores its volume",
+    simulator: "cluster",
+    profile: "volumes",
+    file: "core/scheduler/near-data.ts",
+    find: "  if (places.length === 0) return undefined;",
+    replace: "  if (places.length >= 0) return undefined;",
+  },
 ];

@@ -4,6 +4,9 @@
  */
 import { pino } from "pino";
 import { workerClient } from "../../../agent/host/worker-client.ts";
+import { startVolumeReporter, type VolumeReporter } from "../../../agent/inventory/reporter.ts";
+import { startOperationRunner } from "../../../agent/operations/runner.ts";
+import { driveMove } from "../../../agent/volume-move/driver.ts";
 import { createLogRelay } from "../../../agent/logs/legacy-relay.ts";
 import { startLevelController } from "../../../agent/manager/level-controller.ts";
 import { managerRpc } from "../../../agent/manager/manager-handlers.ts";
@@ -62,6 +65,7 @@ import { emptyStateFile } from "./state-store.ts";
 import { startStateThread } from "./state-thread.ts";
 import { createThreadChannel } from "./threads.ts";
 import type { Process } from "./virtual-time.ts";
+import { simMoveNodes, volumeListing } from "./volumes.ts";
 import { shutDownTasks } from "../../../agent/node/lifecycle/host-shutdown.ts";
 
 const SESSION_CONNECT_TIMEOUT_MS = 2_000;
@@ -74,12 +78,15 @@ type Agent = {
   process: Process;
   context: HostContext;
   crashes: CrashPoints;
+  /** Only the `volumes` profile reports volumes and runs operations. */
+  reporter?: VolumeReporter;
   /** The manager's threads, exposed to the checkers from the moment they start. */
   threads: { raft(): RaftHost | undefined; rows: MemoryRows; closeFile(): void } | undefined;
 };
 
 export function startAgent(host: SimHost, process: Process, context: HostContext): AgentRun {
   const agent: Agent = { host, process, context, crashes: createCrashPoints(), threads: undefined };
+  if (context.faults.volumeActionsPerSecond) agent.reporter = startReporter(host);
   const core = createLifecycleCore({ log: tracingLog(agent), random: context.random });
   const life: Lifecycle = { ...core, deps: simPorts(agent) };
   const { now } = life;
@@ -99,12 +106,41 @@ export function startAgent(host: SimHost, process: Process, context: HostContext
     stateDiffers: () => {
       if (now.state.type === "member") rebuildState(life, now.state, 0);
     },
+    volumesChanged: () => agent.reporter?.volumesChanged(),
     stop: () => stopNode(life, "restarts"),
     shutDown: async () => {
       await shutDownTasks(life);
       await stopNode(life, "shuts-down");
     },
   };
+}
+
+function startReporter(host: SimHost): VolumeReporter {
+  return startVolumeReporter({
+    engine: { getJson: async () => volumeListing(host) },
+    session: () => {
+      const connection = host.life?.session()?.connection();
+      if (!connection) return undefined;
+      return {
+        nodeId: mustHaveJoined(host).nodeId,
+        send: (report) => connection.request("report-volumes", report, { timeoutMs: 5_000 }),
+      };
+    },
+    log: SILENT_LOG,
+  });
+}
+
+function startOperations({ host, context }: Agent, manager: Manager) {
+  return startOperationRunner({
+    manager,
+    drivers: {
+      move: (run) => {
+        const nodes = simMoveNodes(host, context, run.operation.term ?? 0);
+        return driveMove(run, { nodes, nowMs: () => Date.now() });
+      },
+    },
+    log: SILENT_LOG,
+  });
 }
 
 // ---- disk ---------------------------------------------------------------------------------------
@@ -198,7 +234,9 @@ function simPorts(agent: Agent): LifecycleDeps {
     createPool: (options) => createPool({ ...options, connect, jitter: () => random.next() }),
     connect: (_member, addr) => connect({ addr, timeoutMs: SESSION_CONNECT_TIMEOUT_MS }),
     describe: ({ local }) => local.describe(),
-    onAssignments: () => undefined,
+    onAssignments: ({ type }) => {
+      if (type === "complete") agent.reporter?.sessionOpened();
+    },
     startThreads: (_member, options) => startThreads(agent, options),
     serve: (_life, { identity: { nodeId } }, manager) =>
       managerRpc({ manager, nodeId, log: SILENT_LOG, random, sign: async (_, { role }) => role }),
@@ -207,6 +245,7 @@ function simPorts(agent: Agent): LifecycleDeps {
       const keeper = knowsLevels
         ? startLevelController({ manager, log: SILENT_LOG, ownLevel: level, raiseAfterMs })
         : undefined;
+      const operations = agent.reporter && startOperations(agent, manager);
       let ledTerm = 0;
       return {
         handlers: {},
@@ -216,14 +255,19 @@ function simPorts(agent: Agent): LifecycleDeps {
           admit: rpc.admitManager,
         }),
         seed: () => undefined,
-        take: () => undefined,
+        take: (output) => {
+          if (output.type === "applied") operations?.take(output.changes);
+        },
         clusterChanged: () => undefined,
         statusChanged: ({ isLeader, term }) => {
           if (!isLeader || term === ledTerm) return;
           ledTerm = term;
           context.trace(host, `leads term ${term}`);
         },
-        stop: () => keeper?.stop(),
+        stop: () => {
+          keeper?.stop();
+          operations?.stop();
+        },
       };
     },
     listen: async (_member, { handlers, notes, admit }) => {

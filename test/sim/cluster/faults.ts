@@ -88,6 +88,8 @@ export type ClusterFaults = {
   restartNoneRate: number;
   /** The fraction of user operations that read or write the "note" config. */
   noteShare: number;
+  /** The rate of moves and other actions on services with volumes. Only the `volumes` profile has them. */
+  volumeActionsPerSecond?: number;
   membershipsPerSecond: number;
   availabilitiesPerSecond: number;
   removalsPerSecond: number;
@@ -122,6 +124,7 @@ const PROFILES = {
   "late-news": drawLateNews,
   silences: drawSilences,
   reboots: drawReboots,
+  volumes: drawVolumes,
 };
 export type ProfileName = keyof typeof PROFILES;
 export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // These are the keys of PROFILES.
@@ -175,6 +178,22 @@ function drawReboots(random: Random): Partial<ClusterFaults> {
   return {
     rebootsPerSecond: 0.05 + random.next() * 0.25,
     safetyMs: 30_000 + random.next() * 30_000,
+  };
+}
+
+/**
+ * A profile that moves volumes under the seed's faults. It has no drains or node removals, which ask for tasks to leave
+ * their data.
+ */
+function drawVolumes(random: Random): Partial<ClusterFaults> {
+  return {
+    volumeActionsPerSecond: 0.5 + random.next(),
+    rebootsPerSecond: random.next() < 0.5 ? 0 : random.next() * 0.1,
+    clientCount: 0,
+    availabilitiesPerSecond: 0,
+    removalsPerSecond: 0,
+    subnetSize: 24,
+    safetyMs: 40_000 + random.next() * 40_000,
   };
 }
 

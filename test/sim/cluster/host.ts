@@ -18,6 +18,7 @@ import { emptyJournal, type JournalFile } from "./journal.ts";
 import type { SimNetwork } from "./network.ts";
 import { emptyStateFile, type StateFile, type StateObserver } from "./state-store.ts";
 import type { Clock, Process, VirtualTime } from "./virtual-time.ts";
+import type { SimVolume } from "./volumes.ts";
 
 /** The contents of node.json and of the node's certificate. */
 type Identity = {
@@ -32,6 +33,7 @@ export type SimHost = {
   readonly addr: string;
   readonly clock: Clock;
   readonly engine: SimEngine;
+  readonly volumes: Map<string, SimVolume>;
   /**
    * The feature level of the installed binary, which takes effect at the agent's next start. FIRST_LEVEL represents the
    * first release, which ignores feature levels.
@@ -69,6 +71,10 @@ export type AgentRun = {
   closeFiles(): void;
   /** Notifies the manager that the leader found its state to have diverged. */
   stateDiffers(): void;
+  /** Tells the agent that the engine may have a new volume. */
+  volumesChanged(): void;
+  /** The highest Raft term from which this run has accepted a volume transfer. */
+  transferTerm?: number;
 };
 
 export type HostContext = {
@@ -76,6 +82,7 @@ export type HostContext = {
   random: Random;
   faults: ClusterFaults;
   network: SimNetwork;
+  hosts(): readonly SimHost[];
   observer(host: SimHost): StateObserver;
   assigned(host: SimHost, message: AssignmentsMessage): void;
   trace(host: SimHost, what: string): void;
@@ -94,6 +101,7 @@ export function createSimHost(
     addr: `${name}:2377`,
     clock,
     engine,
+    volumes: new Map(),
     level,
     identity: undefined,
     raftDisk: createDisk(),

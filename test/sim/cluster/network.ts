@@ -60,6 +60,8 @@ export type SimNetwork = {
   }): Promise<RpcConnection>;
   /** Cuts one direction between two hosts for a while. */
   cut(link: { from: string; to: string }, durationMs: number): void;
+  /** Reports whether the link is cut in either direction. */
+  isCut(one: Process, other: Process): boolean;
   /** Resets a random connection. */
   breakOne(): void;
   /** Closes a dead process's connections. With `isSilent`, its peers are not notified. */
@@ -376,6 +378,7 @@ export function createSimNetwork(options: {
       const key = `${from}>${to}`;
       cutUntilMs.set(key, Math.max(cutUntilMs.get(key) ?? 0, world.nowMs + durationMs));
     },
+    isCut: (one, other) => isCut(one, other) || isCut(other, one),
     breakOne: () => {
       forget();
       const pair = pairs[Math.floor(random.next() * pairs.length)];

@@ -16,6 +16,12 @@ describe("Cluster: fixed seeds", () => {
     expect(simulateCluster({ seed, profile: "reboots" }).violations).toEqual([]);
   });
 
+  test.each([1, 2, 3, 16])("seed %d moves volumes without losing a row", (seed) => {
+    const { violations, stats } = simulateCluster({ seed, profile: "volumes" });
+    expect(violations).toEqual([]);
+    expect(stats.moves).toBeGreaterThan(0);
+  });
+
   test("the same seed produces the same trace", () => {
     const tell = () => {
       const lines: string[] = [];

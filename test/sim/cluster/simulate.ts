@@ -32,6 +32,7 @@ import { silenceRules } from "./checkers/silence.ts";
 import { slotRules } from "./checkers/slots.ts";
 import { type Replica, stateEquality } from "./checkers/state-equality.ts";
 import { checkTaskStep } from "./checkers/task-rules.ts";
+import { volumeData } from "./checkers/volume-data.ts";
 import {
   act,
   activateAll,
@@ -48,7 +49,7 @@ import {
   useNewest,
 } from "./clients.ts";
 import { CRASH_POINTS, SimulatedCrash } from "./crash-points.ts";
-import { createSimEngine } from "./engine.ts";
+import { createSimEngine, type SimContainer } from "./engine.ts";
 import {
   type ClusterFaults,
   drawFaults,
@@ -61,6 +62,8 @@ import { type AgentRun, createSimHost, type HostContext, type SimHost } from "./
 import { killHostAgent, startHostAgent } from "./lives.ts";
 import { createSimNetwork, type SimNetwork } from "./network.ts";
 import { type Clock, EPOCH_MS, installVirtualTime, type VirtualTime } from "./virtual-time.ts";
+import { actOnVolumes } from "./volume-users.ts";
+import { ensureVolume, volumeNamesOf } from "./volumes.ts";
 
 export type ClusterSimulationOptions = {
   seed: number;
@@ -89,6 +92,7 @@ export type ClusterSimulationStats = {
   leaders: number;
   joins: number;
   removals: number;
+  moves: number;
   convergedMs: number;
 };
 
@@ -126,6 +130,7 @@ const LIVENESS_MS_MAX = 300_000;
 const CONVERGENCE_POLL_MS = 500;
 /** The number of consecutive polls without differences that count as convergence. */
 const STABLE_POLLS = 3;
+const WRITE_PERIOD_MS = 50;
 const VIOLATIONS_MAX = 5;
 /** The suffix added to a host's name for a second process that runs from its old disk. */
 const FORMER_MARK = "'";
@@ -275,7 +280,9 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
   const faults: ClusterFaults = {
     ...drawFaults(random, options.profile),
     // A separate generator keeps the upgrade from changing the seed's other random choices.
-    ...drawUpgrade(seededRandom(options.seed + UPGRADE_SEEDS)),
+    ...(options.profile === "volumes"
+      ? {}
+      : drawUpgrade(seededRandom(options.seed + UPGRADE_SEEDS))),
     ...options.faults,
   };
   const violations: string[] = [];
@@ -314,6 +321,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
             sim.stats.containers++;
             trace(name, `runs ${container.name}`);
             containers.started(name, container);
+            mountVolumes(sim, at, container);
           },
           ended: (container) => {
             trace(name, `ends ${container.name} (${container.exitCode})`);
@@ -336,11 +344,18 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
     clockSkewMsMax: faults.clockSkewMsMax,
     clockDrift: faults.clockDrift,
   });
+  const data = volumeData(report);
+  const writeRows = () => {
+    data.write(hosts);
+    world.schedule(WRITE_PERIOD_MS, writeRows);
+  };
+  if (faults.volumeActionsPerSecond) writeRows();
   const context: HostContext = {
     time,
     random,
     faults,
     network,
+    hosts: () => hosts,
     observer: (host) => {
       const holder: { replica?: Replica } = {};
       return {
@@ -362,6 +377,9 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
             use.step(step);
             slots.step(step);
             silence.step(step);
+            data.step(step);
+            const { table, object } = step.change;
+            if (table === "operation" && object.state === "done") sim.stats.moves++;
             if (options.trace) traceChange(trace, step.change, index);
           });
           if (holder.replica) states.applied(holder.replica, rows, result.changes);
@@ -414,12 +432,21 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
       leaders: 0,
       joins: 0,
       removals: 0,
+      moves: 0,
       convergedMs: 0,
     },
   };
   bootstrapCluster(sim);
   if (options.trace) trace("-", JSON.stringify(faults));
   return sim;
+}
+
+function mountVolumes({ hosts, time }: Simulation, index: number, container: SimContainer): void {
+  const host = hosts[index];
+  for (const name of volumeNamesOf(container)) {
+    if (host) ensureVolume(host, name);
+    if (host?.life) time.post(host.life.process, 1, host.life.volumesChanged);
+  }
 }
 
 function traceChange(
@@ -435,13 +462,16 @@ function traceChange(
     nodeId?: string;
     spec?: { Name?: string; Role?: string; Availability?: string };
     role?: string;
+    message?: string;
+    name?: string;
+    stale?: unknown;
   };
   const about =
     change.table === "task"
       ? `${object.serviceName}.${object.slot} ${object.status?.state}>${object.desiredState} on ${object.nodeId?.slice(0, 6)} ${object.status?.err ?? ""}`
       : change.table === "node"
         ? `${object.status?.state} ${object.role}>${object.spec?.Role} ${object.spec?.Availability}`
-        : (object.spec?.Name ?? "");
+        : (object.spec?.Name ?? object.message ?? JSON.stringify([object.name, object.stale]));
   trace("", `@${index} ${change.kind} ${change.table} ${change.id.slice(0, 6)} ${about}`);
 }
 
@@ -620,6 +650,7 @@ function startUsers(sim: Simulation): void {
         () => {},
       );
     });
+  sometimes(faults.volumeActionsPerSecond ?? 0, actOnVolumes);
   sometimes(faults.availabilitiesPerSecond, changeAvailability);
   sometimes(faults.membershipsPerSecond, changeRole);
   sometimes(faults.removalsPerSecond, async (session) => {

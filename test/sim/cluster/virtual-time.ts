@@ -38,7 +38,12 @@ export type VirtualTime = {
   uninstall(): void;
 };
 
-type VirtualTimer = { isOver: boolean };
+class VirtualTimer {
+  isOver = false;
+  unref(): this {
+    return this;
+  }
+}
 
 export function installVirtualTime(
   world: World,
@@ -75,7 +80,7 @@ export function installVirtualTime(
 
   const start = (delayMs: number | undefined, run: () => void): VirtualTimer => {
     assert(current, "A timer was set outside of any process");
-    const timer: VirtualTimer = { isOver: false };
+    const timer = new VirtualTimer();
     const { rate } = current.clock;
     post(current, Math.max(delayMs ?? 0, 1) / rate, () => {
       if (!timer.isOver) run();
@@ -90,7 +95,7 @@ export function installVirtualTime(
     return timer;
   };
   const repeat = (run: () => void, periodMs?: number): VirtualTimer => {
-    const timer: VirtualTimer = { isOver: false };
+    const timer = new VirtualTimer();
     const next = () => {
       start(periodMs, () => {
         if (timer.isOver) return;

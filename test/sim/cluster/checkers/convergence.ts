@@ -36,6 +36,9 @@ export function convergenceDifferences(history: History, hosts: readonly SimHost
       differences.push(`${host.name} ${difference}`);
     }
   }
+  for (const { state, title } of members.flatMap((host) => host.life?.rows()?.operations() ?? [])) {
+    if (state === "running") differences.push(`operation "${title}" is still running`);
+  }
   differences.push(...containerDifferences(history, members));
   return differences;
 }

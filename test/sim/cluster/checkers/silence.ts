@@ -2,7 +2,7 @@
  * Checks that unreachable nodes do not cause healthy tasks to be disrupted:
  *
  * 1. A running task is stopped only because of a user's action, or when another task serves its slot. User actions are
- *    updating, scaling or removing the service, and changing, rebooting or removing the node.
+ *    updating, scaling or removing the service, moving its volume, and changing, rebooting or removing the node.
  * 2. While a node's agent is restarting after a shutdown notice, its tasks are not replaced, unless it is drained.
  * 3. More than half of the nodes are never marked down at once.
  *
@@ -55,6 +55,7 @@ export function silenceRules(options: {
   const checkEnd = (task: Task, { history, entry }: Step) => {
     const service = history.services.get(task.serviceId);
     const isOrdered =
+      task.isSuspended === true ||
       service?.specVersion !== task.specVersion ||
       !history.nodes.has(task.nodeId ?? "") ||
       // A drain moves one task at a time and waits for successors, so it has no time limit.
