@@ -28,6 +28,7 @@ export const SEAL_CONTEXTS = {
   workerToken: "the workers' join token",
   managerToken: "the managers' join token",
   registryAuth: "registry credentials",
+  backupKeys: "backup repository keys",
   secret: (secretId: string) => `secret ${secretId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
 

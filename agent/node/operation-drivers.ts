@@ -2,6 +2,7 @@
 import { maintenanceDrivers } from "../maintenance/drivers.ts";
 import { askNode } from "../manager/ask-nodes.ts";
 import type { Drivers } from "../operations/runner.ts";
+import { backupDrivers } from "./backup-wiring.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { ManagerComponents, Member } from "./lifecycle/state.ts";
@@ -16,6 +17,7 @@ export function operationDrivers(
   return {
     ...maintenanceDrivers({ random: life.random, nowMs: host.clock.nowMs }, parts.manager),
     move: async (run) => (await import("./volume-moves.ts")).runMove(host, member, run),
+    ...backupDrivers(host, member, parts),
     removal: async (run) => {
       const { driveRemoval } = await import("../inventory/removal-driver.ts");
       const { id: operationId, details } = run.operation;

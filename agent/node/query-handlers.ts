@@ -2,6 +2,7 @@
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
+import { backupJobHandler } from "./backup-wiring.ts";
 
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   return {
@@ -9,6 +10,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "net-count": async () => ({ ports: await host.countConnections() }),
+    "backup-job": backupJobHandler(host, member),
     "net-check": () => host.doctor.examine(),
   };
 }

@@ -13,7 +13,9 @@
  * key.
  */
 import { ClusterError } from "../../core/errors.ts";
+import { SEAL_CONTEXTS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
+import type { ClusterBackup } from "../../core/objects/backup.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";
 import type { TaskSpec } from "../../core/objects/task.ts";
@@ -98,8 +100,9 @@ function* resealCandidates(
     yield () => {
       const fields = resealSecretFields(vault, cluster);
       const meshKeys = resealMeshKeys(vault, cluster.meshKeys ?? []);
-      if (!fields && !meshKeys) return undefined;
-      const set = { ...fields, ...(meshKeys ? { meshKeys } : {}) };
+      const backup = cluster.backup && resealedBackup(vault, cluster.backup);
+      if (!fields && !meshKeys && !backup) return undefined;
+      const set = { ...fields, ...(meshKeys ? { meshKeys } : {}), ...(backup ? { backup } : {}) };
       return { type: "update", table: "cluster", id, ifVersion: version, set };
     };
   }
@@ -128,6 +131,12 @@ function* resealCandidates(
       return next && { type: "update", table: "task", id, ifVersion: version, set: { spec: next } };
     };
   }
+}
+
+function resealedBackup(vault: Vault, backup: ClusterBackup): ClusterBackup | undefined {
+  if (vault.isCurrent(backup.sealedKeys)) return undefined;
+  const context = SEAL_CONTEXTS.backupKeys;
+  return { ...backup, sealedKeys: vault.seal(context, vault.open(context, backup.sealedKeys)) };
 }
 
 function resealedService(vault: Vault, spec: ServiceSpec): ServiceSpec | undefined {

@@ -7,6 +7,7 @@ import { planJobs } from "../orchestrator/jobs.ts";
 import { planOperationReaping } from "../orchestrator/operation-reaper.ts";
 import { planReaping } from "../orchestrator/reaper.ts";
 import { planReplicated } from "../orchestrator/replicated.ts";
+import { planScheduledBackups } from "../orchestrator/scheduled-backups.ts";
 import { planScheduledRuns } from "../orchestrator/scheduled-runs.ts";
 import { planStackReaping } from "../orchestrator/stack-reaper.ts";
 import { planStandbyTasks } from "../orchestrator/standby-tasks.ts";
@@ -34,6 +35,7 @@ export const PLANNERS: readonly Planner[] = [
   planVolumeUsers,
   planDetachment,
   planStackReaping,
+  planScheduledBackups,
   planOperationReaping,
   planRootRotation,
 ];

@@ -1,6 +1,7 @@
 import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
+import type { BackupTimer, ClusterBackup } from "./backup.ts";
 
 /**
  * An external CA that signs node certificates. Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs.
@@ -93,6 +94,9 @@ export type Cluster = ObjectMeta & {
    * default is FIRST_LEVEL.
    */
   level?: number;
+  /** The settings for backups of the cluster state, and the position of their schedule. */
+  backup?: ClusterBackup;
+  backupTimer?: BackupTimer;
 };
 
 /**

@@ -2,6 +2,7 @@ import type { NetworkId, RaftIndex, UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { SlotRecord } from "./stateful.ts";
 import type { TaskSpec } from "./task.ts";
+import type { BackupTimer } from "./backup.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
 export type PublishMode = "ingress" | "host";
@@ -75,6 +76,8 @@ export type Service = ObjectMeta & {
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
   /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */
   slots?: Record<number, SlotRecord>;
+  /** The position of the backup schedule, if the service has one. */
+  backupTimer?: BackupTimer;
 };
 
 export type ServiceEndpoint = {

@@ -7,6 +7,7 @@ import type { NodeId } from "../../core/ids.ts";
 import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
 import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
 import { volumeDetails, volumeName, volumeRemoval } from "./volume-schemas.ts";
+import { backupJobRequest, backupJobStatus } from "./backup-schemas.ts";
 
 export const NODE_QUERIES = {
   /**
@@ -46,6 +47,13 @@ export const NODE_QUERIES = {
     result: netNodeReport,
     envelope: "report",
     timeoutMs: 5_000,
+  },
+  /** Starts or polls a restic job. Callers of `backup-job-on` always name one node. */
+  "backup-job": {
+    params: backupJobRequest,
+    result: backupJobStatus,
+    timeoutMs: 8_000,
+    fanOut: { method: "backup-job-on", emptyResult: {} },
   },
 } as const satisfies Record<string, NodeQueryDeclaration>;
 

@@ -22,6 +22,11 @@ const ALLOWED_SKIPS: readonly AllowedSkip[] = [
     why: "Traefik and Docker Compose come from conda-forge, which is optional",
   },
   {
+    file: /^test\/lab\/volume-recovery\.test\.ts$/,
+    title: /micromamba/,
+    why: "the S3 server comes from conda-forge, which is optional",
+  },
+  {
     file: /^test\/lab\/mesh-ipvs\.test\.ts$/,
     title: /zone/,
     why: "IPVS does not support conntrack zones",

@@ -11,6 +11,66 @@ type InternalLabel = { scope: "internal"; setOn: string; description: string };
 export type Label = UserLabel | InternalLabel;
 
 export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
+  "shoal.backup.credentials-secret": {
+    scope: "service",
+    values: "A secret's name",
+    description: "Names the secret with the S3 credentials",
+    topic: "backups",
+  },
+  "shoal.backup.dump": {
+    scope: "service",
+    values: "A shell command",
+    description: "Backs up the command's output instead of the volumes' files",
+    topic: "backups",
+  },
+  "shoal.backup.image": {
+    scope: "service",
+    values: "An image. Default: `restic/restic:0.18.1`",
+    description: "Sets the image that provides restic",
+    topic: "backups",
+  },
+  "shoal.backup.keep": {
+    scope: "service",
+    values: "A list such as `daily=7,weekly=4`. Default: all snapshots",
+    description: "Sets how many snapshots of each slot are kept",
+    topic: "backups",
+  },
+  "shoal.backup.password-secret": {
+    scope: "service",
+    values: "A secret's name",
+    description: "Names the secret with the repository's password",
+    topic: "backups",
+  },
+  "shoal.backup.repository": {
+    scope: "service",
+    values: "`s3:https://HOST/BUCKET[/PREFIX]`, or an absolute path",
+    description: "Enables backups of the service's volumes to this restic repository",
+    topic: "backups",
+  },
+  "shoal.backup.schedule": {
+    scope: "service",
+    values: "A cron expression",
+    description: "Backs up the volumes on a schedule",
+    topic: "backups",
+  },
+  "shoal.backup.stop": {
+    scope: "service",
+    values: "`true`, `false` (default)",
+    description: "Stops each task while its volumes are backed up",
+    topic: "backups",
+  },
+  "shoal.backup.timeout": {
+    scope: "service",
+    values: "A duration from `1s` to `168h`. Default: `6h`",
+    description: "Sets the deadline for saving or restoring one snapshot",
+    topic: "backups",
+  },
+  "shoal.backup.timezone": {
+    scope: "service",
+    values: "A time zone name. Default: `UTC`",
+    description: "Sets the time zone of the backup schedule",
+    topic: "backups",
+  },
   "shoal.balance.affinity": {
     scope: "service",
     values: "`client`",

@@ -4,6 +4,7 @@
  * change passes through this module, so no handler can skip the check. No I/O.
  */
 import { ClusterError } from "../../../core/errors.ts";
+import { backupHostPrivilege } from "../../../core/objects/backup-labels.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
@@ -103,6 +104,10 @@ export function authorizeActions(
           : specToCheck.TaskTemplate,
       );
     if (hostPrivilege) requireRole("all", ` with host access (${hostPrivilege})`);
+    const directory = backupHostPrivilege(specToCheck?.Labels);
+    if (directory && directory !== backupHostPrivilege(currentSpec?.Labels)) {
+      requireRole("all", ` with host access (${directory})`);
+    }
   }
 }
 

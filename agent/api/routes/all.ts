@@ -3,6 +3,8 @@
  * several megabytes of memory.
  */
 import { ATTACH_ROUTES } from "./attach.ts";
+import { BACKUP_ROUTES } from "./backups.ts";
+import { CLUSTER_BACKUP_ROUTES } from "./cluster-backup.ts";
 import { CONTAINER_LIST_ROUTES } from "./container-list.ts";
 import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
 import { EVENT_LOG_ROUTES } from "./event-log.ts";
@@ -30,6 +32,8 @@ import { STARTUP_ROUTES } from "./startup.ts";
 export const ALL_ROUTES: readonly ServedRoute[] = [
   ...STARTUP_ROUTES,
   ...ATTACH_ROUTES,
+  ...BACKUP_ROUTES,
+  ...CLUSTER_BACKUP_ROUTES,
   ...CONTAINER_LIST_ROUTES,
   ...SECRET_AND_CONFIG_ROUTES,
   ...EVENT_LOG_ROUTES,

@@ -27,6 +27,7 @@ import { parseVersion } from "../../specs/request/go-values.ts";
 import { controlError } from "../../specs/request/problem.ts";
 import { dataSpecSchema } from "../../specs/request/spec-schema.ts";
 import { route, type ServedRoute } from "./route.ts";
+import { backupSecretIds } from "../../../core/backups/secrets.ts";
 
 const FILTERS = ["id", "label", "name", "names"] as const;
 
@@ -124,7 +125,11 @@ function dataRoutes(dataKind: DataKind): ServedRoute[] {
           const object = dataKind.find(scopedView(view), c.req.param("id"));
           const users = view
             .services()
-            .filter((service) => dataKind.idsUsedBy(service).includes(object.id));
+            .filter((service) =>
+              [...dataKind.idsUsedBy(service), ...backupSecretIds(view, service.spec)].includes(
+                object.id,
+              ),
+            );
           if (users.length === 0) return object;
           const names = users.map((service) => service.spec.Name).join(", ");
           const noun = users.length > 1 ? "services" : "service";

@@ -15,6 +15,11 @@ import {
   runWithClient,
   withEndpoint,
 } from "./endpoint-options.ts";
+import {
+  addClusterBackupCommands,
+  addVolumeBackupCommands,
+  withRepositoryKeys,
+} from "./backup-commands.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
@@ -61,6 +66,8 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addVolumeInventoryCommands(volume);
   addMaintenanceCommands(program);
   addVolumeMoveCommand(volume);
+  addVolumeBackupCommands(volume);
+  addClusterBackupCommands(program);
   addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);
@@ -277,9 +284,9 @@ function addAdministrationCommands(program: Command): void {
       }),
     );
 
-  withEndpoint(program.command("restore"))
+  const restore = withEndpoint(program.command("restore"))
     .description("Restore a backup on a node that is not in a cluster, making it the only manager")
-    .argument("<file>", 'File written by "shoal backup", or - for standard input')
+    .argument("[file]", 'File written by "shoal backup", or - for standard input')
     .option(
       "--passphrase-file <file>",
       "File with the backup's passphrase, or with the unlock key if autolock was on",
@@ -294,13 +301,19 @@ function addAdministrationCommands(program: Command): void {
       'Address for overlay network traffic, as in "docker swarm init"',
     )
     .option("--availability <kind>", "Availability of this node: active, pause or drain", "active")
-    .action((file: string, flags: RestoreFlags, command: Command) =>
+    .option(
+      "--repository <repository>",
+      'Instead of a file: the restic repository of "shoal cluster-backup"',
+    )
+    .option("--snapshot <id>", "Snapshot in the repository (default: the latest)");
+  withRepositoryKeys(restore).action(
+    (file: string | undefined, flags: RestoreFlags, command: Command) =>
       runLocally(command, async (socket) => {
         const { runRestore } = await import("./restore.ts");
         const { createClusterApi } = await import("../api-client.ts");
-        await runRestore(createClusterApi({ type: "unix", path: socket }), file, flags);
+        await runRestore(createClusterApi({ type: "unix", path: socket }), { file, socket }, flags);
       }),
-    );
+  );
 }
 
 /** Adds the hidden command that `scripts/install.sh --uninstall` runs. */

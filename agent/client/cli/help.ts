@@ -5,6 +5,7 @@
 import type { Command } from "commander";
 import { ClusterError } from "../../../core/errors.ts";
 import api from "../../manual/api.md" with { type: "text" };
+import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
@@ -48,6 +49,7 @@ export const PAGES: Record<Topic, string> = {
   console: consolePage,
   api,
   features,
+  backups,
   benchmarks,
   cli,
   configuration,

@@ -8,8 +8,10 @@ import { decodeBackup, encodeBackup } from "../../node/backup/backup.ts";
 import type { RestoreResult } from "../../node/lifecycle/node-api.ts";
 import type { ApiClient } from "../api-client.ts";
 import { readPassphrase } from "./backup.ts";
+import type { RepositoryFlags } from "./cluster-backups.ts";
 
-export type RestoreFlags = {
+export type RestoreFlags = Partial<RepositoryFlags> & {
+  snapshot?: string;
   passphraseFile?: string;
   advertiseAddr?: string;
   listenAddr?: string;
@@ -18,11 +20,15 @@ export type RestoreFlags = {
 };
 
 /**
- * Restores a cluster from the backup `file`.
+ * Restores a cluster from the backup `file`, or from a repository. `socket` is the path of the API socket.
  * @throws {ClusterError} if the file is invalid or the agent rejects it.
  */
-export async function runRestore(api: ApiClient, file: string, flags: RestoreFlags): Promise<void> {
-  const bytes = await read(file);
+export async function runRestore(
+  api: ApiClient,
+  source: { file: string | undefined; socket: string },
+  flags: RestoreFlags,
+): Promise<void> {
+  const bytes = await readSource(source, flags);
   const backup = decodeBackup(bytes, readPassphrase(flags.passphraseFile));
   const plain = backup.header.encryption ? encodeBackup(backup) : bytes;
   const query = new URLSearchParams({ availability: flags.availability });
@@ -48,6 +54,28 @@ function adoptionText({ adopted }: RestoreResult): string {
   if (!adopted) return "";
   const slots = adopted.slots.length > 0 ? `, and the slots ${adopted.slots.join(", ")}` : "";
   return `This host was node ${adopted.formerNodeId}, and keeps that node's volumes and labels${slots}.\n`;
+}
+
+async function readSource(
+  { file, socket }: { file: string | undefined; socket: string },
+  flags: RestoreFlags,
+): Promise<Uint8Array<ArrayBuffer>> {
+  const invalid = (message: string) => new ClusterError("invalid-argument", message);
+  const { repository, snapshot, passwordFile, credentialsFile, image } = flags;
+  if (repository === undefined) {
+    if (file === undefined) throw invalid("Specify a backup file, or --repository");
+    if ((snapshot ?? passwordFile ?? credentialsFile ?? image) === undefined) return read(file);
+    throw invalid(
+      "--snapshot, --password-file, --credentials-file and --image need --repository. For an encrypted file, use --passphrase-file",
+    );
+  }
+  if ((file ?? flags.passphraseFile) !== undefined) {
+    throw invalid(
+      "--repository cannot be combined with a backup file or --passphrase-file. The repository's password goes in --password-file",
+    );
+  }
+  const { readClusterBackup } = await import("./cluster-backups.ts");
+  return readClusterBackup(socket, { ...flags, repository });
 }
 
 async function read(file: string): Promise<Uint8Array<ArrayBuffer>> {

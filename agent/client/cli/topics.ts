@@ -8,6 +8,7 @@ export const TOPICS = [
   "services",
   "stacks",
   "stateful",
+  "backups",
   "jobs",
   "network",
   "container-options",

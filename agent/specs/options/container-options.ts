@@ -25,6 +25,7 @@ import {
   PREFER_LABEL,
   PUBLISH_LABEL,
 } from "../../../core/objects/balancing.ts";
+import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
 import { SCHEDULE_LABELS } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
@@ -527,6 +528,7 @@ const SERVICE_LABELS: readonly string[] = [
   ...STATEFUL_LABELS,
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,
+  ...BACKUP_LABELS,
 ];
 const isServiceLabel = (label: string) => SERVICE_LABELS.includes(label) || isBalancingLabel(label);
 

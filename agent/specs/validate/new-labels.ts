@@ -3,6 +3,7 @@
  * the features that all managers support. Without this check, an older leader would ignore the label and reject every
  * later update of the service.
  */
+import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
 import { DOWN_AFTER_LABEL, RESTART_HOLD_LABEL } from "../../../core/objects/node-absence.ts";
 import { LISTEN_LABEL } from "../../../core/objects/listen.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
@@ -10,7 +11,7 @@ import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
-import { requireLevel } from "../../../core/store/levels.ts";
+import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 
 const LEVELS: Record<string, number> = {
@@ -19,6 +20,7 @@ const LEVELS: Record<string, number> = {
   [DOWN_AFTER_LABEL]: 2,
   [RESTART_HOLD_LABEL]: 2,
   [SITE_LABEL]: 2,
+  ...Object.fromEntries(BACKUP_LABELS.map((label) => [label, VOLUMES_LEVEL])),
   [ON_NODE_REMOVAL_LABEL]: 3,
   [MAX_UNAVAILABLE_LABEL]: 3,
 };

@@ -18,6 +18,8 @@ import {
 } from "../../../core/objects/service.ts";
 import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 import { drainProblem } from "../../../core/dispatcher/withdrawal.ts";
+import { backupProblem } from "../../../core/objects/backup-labels.ts";
+import { backupSecretProblem } from "../../../core/backups/secrets.ts";
 import { balancingProblem } from "../../../core/objects/balancing.ts";
 import { scheduleProblem } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL, dependencyProblem } from "../../../core/objects/start-order.ts";
@@ -391,6 +393,8 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     whenSilentProblem(spec) ??
     balancingProblem(spec) ??
     scheduleProblem(spec) ??
+    backupProblem(spec) ??
+    backupSecretProblem(view, spec) ??
     statefulProblem(spec) ??
     slotNameProblem(spec, otherServiceSpecs(view, ownId));
   if (problem !== undefined) refuse(problem);

@@ -1,4 +1,6 @@
 /** Converts a Compose service to the spec that `docker stack deploy` would send for it. */
+import { BACKUP_SECRET_LABELS } from "../../../core/objects/backup-labels.ts";
+import type { Labels } from "../../../core/objects/object-meta.ts";
 import { isIP } from "node:net";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import type { ContainerSpec } from "../../../core/objects/task.ts";
@@ -82,7 +84,7 @@ export function readService(
     Name: `${stack}_${key}`,
     Labels: stackLabels(stack, {
       ...dependsOnLabel(report, stack, services, child(service, "depends_on")),
-      ...readTextMap(report, child(deploy, "labels")),
+      ...withSecretNames(context, readTextMap(report, child(deploy, "labels"))),
       [IMAGE_LABEL]: image,
     }),
     TaskTemplate: {
@@ -294,4 +296,13 @@ function readUlimits(
       reportInvalidValue(report, value, "must be a number, or a map with soft and hard");
   }
   return limits.sort((a, b) => compareTexts(a.Name, b.Name));
+}
+
+/** Replaces the keys of secrets in backup labels with their full names, which change with the secrets' data. */
+function withSecretNames(context: Context, labels: Labels = {}): Labels {
+  const names = BACKUP_SECRET_LABELS.flatMap((label) => {
+    const key = labels[label];
+    return key === undefined ? [] : [[label, context.dataName("secrets", key) ?? key] as const];
+  });
+  return { ...labels, ...Object.fromEntries(names) };
 }

@@ -22,6 +22,8 @@ import { volumeId } from "../../../core/objects/volume.ts";
 import { type FakeCluster, startFakeCluster } from "../client/console/fake-cluster.ts";
 import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
+import { tagValue } from "../../../agent/backups/snapshot-tags.ts";
+import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is not a stack. */
@@ -58,6 +60,12 @@ export type AuthzCluster = {
 export const labelsOf = (owner: string): Record<string, string> =>
   owner === "loner" ? {} : { [STACK]: owner };
 
+export const backupLabels = (owner: string): Record<string, string> => ({
+  "shoal.backup.repository": `s3:https://s3.invalid/${owner}`,
+  "shoal.backup.password-secret": `${owner}_password`,
+  "shoal.backup.credentials-secret": `${owner}_s3`,
+});
+
 export function stackBody(text = "services: {app: {image: app:1}}") {
   return { Files: [{ Name: "compose.yaml", Text: text }], ResolveImage: "never", Prune: false };
 }
@@ -76,6 +84,7 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
   ports.put("node", makeNode("node3", "gamma"));
   for (const owner of OWNERS) await addObjects(cluster, owner);
   addReports(cluster);
+  addSnapshots(cluster);
 
   const effects: string[] = [];
   const { propose } = ports;
@@ -186,9 +195,12 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
   for (const kind of ["secrets", "configs"]) {
     await must("POST", `/${kind}/create`, { Name: `${owner}_key`, Data: "eA==", Labels });
   }
+  const credentials = btoa("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b");
+  await must("POST", "/secrets/create", { Name: `${owner}_s3`, Data: credentials, Labels });
+  await must("POST", "/secrets/create", { Name: `${owner}_password`, Data: "eA==", Labels });
   const id = await cluster.createService({
     Name: `${owner}_web`,
-    Labels: { ...Labels, "shoal.stateful": "true" },
+    Labels: { ...Labels, "shoal.stateful": "true", ...backupLabels(owner) },
     container: {
       Env: [`OWNER=${owner}`],
       Mounts: [
@@ -315,6 +327,19 @@ function addReports({ ports }: FakeCluster): void {
       tasks: rows.tasks().map(({ id }) => ({ taskId: id, cpus: 1, memoryBytes: 1 })),
     },
   ];
+}
+
+/** Makes every repository list one snapshot of the service that is asked for. */
+function addSnapshots({ ports }: FakeCluster): void {
+  const { callLeader } = ports;
+  ports.callLeader = async (method, params, options) => {
+    const { job } = params as Partial<JobRequest>;
+    if (job?.type !== "list") return callLeader(method, params, options);
+    const volume = tagValue(job, "service").replace(/web$/, "data");
+    const tags = [...job.tags, "slot=1", "kind=files", `volume=${volume}`];
+    const result = { snapshots: [{ id: "a".repeat(64), atMs: 1, tags }] };
+    return { nodes: [{ nodeId: NODE_ID, result }] } as never;
+  };
 }
 
 function containerOf(task: Task) {

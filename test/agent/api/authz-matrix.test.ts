@@ -54,6 +54,7 @@ const RULES: [Access, Kind, string[]][] = [
     "object",
     [
       "GET /{services,tasks}/:id{,/logs}",
+      "GET /shoal/v1/backups/:id/snapshots",
       "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,operations/:id}",
     ],
   ],
@@ -78,6 +79,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /{secrets,configs}/:id/update",
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
       "POST /shoal/v1/operations/:id/cancel",
+      "POST /shoal/v1/backups/:id{,/restore}",
       "DELETE /shoal/v1/volumes/:id",
       "POST /shoal/v1/{volumes/:id,services/:id/slots/:id}/move",
     ],
@@ -112,6 +114,9 @@ const RULES: [Access, Kind, string[]][] = [
     "cluster",
     [
       "GET /swarm{,/unlockkey}",
+      "GET,PUT,DELETE /shoal/v1/cluster-backup",
+      "GET /shoal/v1/cluster-backup/snapshots",
+      "POST /shoal/v1/cluster-backup/run",
       "POST /swarm/{init,join,leave,unlock,update}",
       "GET /shoal/v1/{backup,program,nodes/:id/program,vault}",
       "POST /shoal/v1/{restore,program/exchange,program/patches/:id,vault/rotate}",
@@ -182,6 +187,7 @@ function parametersOf(path: string, owner: string): string[] {
   const byCollection: Record<string, string[]> = {
     services: [`${owner}_web`, "3"],
     why: [`${owner}_web`],
+    backups: [`${owner}_web`],
     operations: [`${owner}_operation`],
     volumes: [`${owner}_old`],
     tasks: [`${owner}_task`],
@@ -229,6 +235,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
     "POST /secrets/create": { Name, Labels, Data: "eA==" },
     "POST /configs/create": { Name, Labels, Data: "eA==" },
     "PUT /shoal/v1/stacks/:id": stackBody(),
+    "POST /shoal/v1/backups/:id/restore": { Slot: "1" },
     "POST /shoal/v1/stacks/:id/plan": stackBody(),
     "POST /shoal/v1/services/:id/slots/:id": { Node: "node2", Force: true },
     "POST /shoal/v1/nodes/:id/retire": { DryRun: true },

@@ -14,7 +14,9 @@ const CACHE_DIR = join(import.meta.dir, "../../../.tools/apps", CACHE_KEY);
 export type Artifact = { path: string; obstacle?: string };
 
 /** @throws {CommandError} when the build fails for another reason than conda-forge being unavailable. */
-export async function buildArtifact(name: "debian" | "traefik" | "compose"): Promise<Artifact> {
+export async function buildArtifact(
+  name: "debian" | "traefik" | "compose" | "rclone",
+): Promise<Artifact> {
   const path = join(CACHE_DIR, name);
   const command = [SCRIPT, name, path, process.execPath];
   const result = await tryRun(command, { timeoutMs: LONG_HANG_MS });

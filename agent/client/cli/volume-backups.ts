@@ -1,0 +1,106 @@
+/** `shoal volume backup`, `snapshots` and `restore`. */
+import { ClusterError } from "../../../core/errors.ts";
+import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
+import type { SnapshotInfo } from "../../api/routes/backup-snapshots.ts";
+import type { RestoreResponse } from "../../api/routes/backups.ts";
+import { shortId } from "../../backups/snapshot-tags.ts";
+import type { ApiClient } from "../api-client.ts";
+import { followOperation } from "./operations.ts";
+import { print } from "./print.ts";
+import { table } from "./table.ts";
+
+export type VolumeBackupFlags = { slot?: string; force?: boolean; detach?: boolean };
+export type VolumeRestoreFlags = {
+  snapshot?: string;
+  slot?: string;
+  node?: string;
+  as?: string;
+  all?: boolean;
+  detach?: boolean;
+};
+
+const pathOf = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
+
+/** Formats an RFC 3339 time in UTC, to the second. */
+export const timeText = (time: string) => `${time.slice(0, 19).replace("T", " ")} UTC`;
+
+export async function backUpVolumes(
+  api: ApiClient,
+  ref: string,
+  flags: VolumeBackupFlags,
+): Promise<void> {
+  const body = { Slot: flags.slot, Force: flags.force };
+  const { ID } = (await api.json(pathOf(ref), { method: "POST", body })) as { ID: string };
+  await followOperation(api, ID, flags);
+}
+
+export async function listVolumeSnapshots(
+  api: ApiClient,
+  ref: string,
+  flags: { node?: string; json?: boolean },
+): Promise<void> {
+  const query = flags.node === undefined ? "" : `?node=${encodeURIComponent(flags.node)}`;
+  const snapshots = (await (
+    await api.request(`${pathOf(ref)}/snapshots${query}`)
+  ).json()) as SnapshotInfo[];
+  if (flags.json) {
+    process.stdout.write(`${JSON.stringify(snapshots, undefined, 2)}\n`);
+    return;
+  }
+  const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes }) => [
+    shortId(ID),
+    timeText(Time),
+    Slot,
+    Kind,
+    Node,
+    Volumes.join(", "),
+  ]);
+  print(table(["ID", "TIME", "SLOT", "KIND", "NODE", "VOLUMES"], rows));
+}
+
+export async function restoreVolumes(
+  api: ApiClient,
+  ref: string | undefined,
+  flags: VolumeRestoreFlags,
+): Promise<void> {
+  if ((ref === undefined) !== (flags.all === true)) {
+    throw new ClusterError("invalid-argument", "Specify either a service or volume, or --all");
+  }
+  if (ref === undefined) return restoreLostVolumes(api);
+  const body = { Snapshot: flags.snapshot, Slot: flags.slot, Node: flags.node, As: flags.as };
+  const { ID = "" } = await requestRestore(api, ref, body);
+  await followOperation(api, ID, flags);
+}
+
+async function requestRestore(api: ApiClient, ref: string, body: object): Promise<RestoreResponse> {
+  const response = await api.request(`${pathOf(ref)}/restore`, { method: "POST", body });
+  return (await response.json()) as RestoreResponse;
+}
+
+/** Restores one service after the other, and continues after a failure. */
+async function restoreLostVolumes(api: ApiClient): Promise<void> {
+  const filters = encodeURIComponent(JSON.stringify({ label: [REPOSITORY_LABEL] }));
+  const services = (await api.json(`/services?filters=${filters}`)) as { Spec: { Name: string } }[];
+  if (services.length === 0) return print(`No service has the label ${REPOSITORY_LABEL}`);
+  const failed = new Set<string>();
+  for (const name of services.map(({ Spec }) => Spec.Name).sort()) {
+    const report = (problem: string) => {
+      failed.add(name);
+      print(`${name}: not restored: ${problem}`);
+    };
+    try {
+      const { ID, Problems } = await requestRestore(api, name, { LostOnly: true });
+      for (const problem of Problems) report(problem);
+      if (ID !== undefined) await followOperation(api, ID);
+      else if (Problems.length === 0) print(`${name}: no volume is lost`);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      report(error.message);
+    }
+  }
+  if (failed.size === 0) return;
+  throw new ClusterError(
+    "docker",
+    `Failed to restore the volumes of ${[...failed].join(", ")}: see the messages above`,
+  );
+}

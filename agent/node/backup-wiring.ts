@@ -1,0 +1,69 @@
+/** Connects backups (agent/backups) to this node. Their code is imported when it is first needed. */
+import type { DriverDeps } from "../backups/steps.ts";
+import type { JobTable } from "../backups/job-table.ts";
+import { askNode } from "../manager/ask-nodes.ts";
+import type { Drivers } from "../operations/runner.ts";
+import { recordBackupTime } from "./lifecycle/manager-status.ts";
+import type { NodeHost } from "./lifecycle/node-host.ts";
+import type { ManagerComponents, Member } from "./lifecycle/state.ts";
+
+/** A node has one table of jobs, whether the leader polls it locally or through a session. */
+const jobTables = new WeakMap<Member, Promise<JobTable>>();
+
+export function backupJobHandler(host: NodeHost, member: Member): JobTable {
+  const load = async () => {
+    const { createJobTable } = await import("../backups/job-table.ts");
+    return createJobTable({
+      socketPath: host.options.engineSocket,
+      nodeId: member.identity.nodeId,
+    });
+  };
+  return async (request) => {
+    const table = jobTables.get(member) ?? load();
+    jobTables.set(member, table);
+    return (await table)(request);
+  };
+}
+
+export function backupDrivers(
+  host: NodeHost,
+  member: Member,
+  { manager, rpc }: Pick<ManagerComponents, "manager" | "rpc">,
+): Drivers {
+  const { vault, clock, options, dataDir } = host;
+  const { nodeId, clusterId } = member.identity;
+  const local = { "backup-job": backupJobHandler(host, member) };
+  const deps: DriverDeps = {
+    vault,
+    nowMs: clock.nowMs,
+    send: (target, request) =>
+      askNode<"backup-job">(
+        { selfId: nodeId, local, sessionOf: rpc.sessionOf },
+        target,
+        "backup-job",
+        request,
+      ),
+  };
+  const encodeState = async () => {
+    const { encodeBackup } = await import("./backup/backup.ts");
+    let isStale = false;
+    const { index, data } = await manager.snapshot(() => {
+      isStale = true;
+    });
+    const createdAt = new Date(clock.nowMs()).toISOString();
+    const header = { createdAt, shoalVersion: options.version, clusterId, nodeId, index, isStale };
+    return encodeBackup({ header, snapshot: data, dataKeys: vault.keys() });
+  };
+  return {
+    backup: async (run) => (await import("../backups/backup-driver.ts")).driveBackup(deps, run),
+    restore: async (run) => (await import("../backups/restore-driver.ts")).driveRestore(deps, run),
+    "cluster-backup": async (run) => {
+      const { driveClusterBackup } = await import("../backups/cluster-state.ts");
+      const onSaved = () => recordBackupTime(dataDir, clock.nowMs());
+      return driveClusterBackup(
+        { vault, socketPath: options.engineSocket, nodeId, encodeState, onSaved },
+        run,
+      );
+    },
+  };
+}

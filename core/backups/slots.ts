@@ -1,0 +1,66 @@
+/** Finds the replicas of a service and the nodes that hold their volumes, for backups and restores. */
+import type { NodeId } from "../ids.ts";
+import type { NodeObject } from "../objects/node.ts";
+import { replicasOf, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
+import { shouldRun } from "../placement/slot.ts";
+import type { ClusterView } from "../store/view.ts";
+import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
+
+/** `nodeId` is absent if the replica has no data yet, or if its location is unknown. The node may be down or gone. */
+export type Replica = { slot: number; key: string; nodeId?: NodeId };
+
+/** Returns the service's replicas in order. A service that is scaled to zero has the replicas that left data behind. */
+export function replicasWithData(view: ClusterView, service: Service): Replica[] {
+  const tasks = view.tasksByService(service.id).filter(shouldRun);
+  const copies = view.volumes().flatMap((volume) =>
+    volume.users
+      .filter(({ serviceName, hasLeft }) => serviceName === service.spec.Name && !hasLeft)
+      .filter(() => volume.stale?.reason !== "moved")
+      .map(({ slot }) => ({ slot, volume })),
+  );
+  // An incomplete copy counts last, because it may be the target of an unfinished move.
+  copies.sort(
+    (a, b) => Number(a.volume.stale !== undefined) - Number(b.volume.stale !== undefined),
+  );
+  const count = replicasOf(service.spec);
+  if (count === undefined) {
+    const nodeIds = [...tasks, ...copies.map(({ volume }) => volume)].map(({ nodeId }) => nodeId);
+    return view
+      .nodes()
+      .filter(({ id, status }) => status.state === "ready" && nodeIds.includes(id))
+      .map((node) => ({ slot: 0, key: node.description?.Hostname ?? node.id, nodeId: node.id }));
+  }
+  const slots = new Set(tasks.map(({ slot }) => slot));
+  if (isStateful(service.spec)) for (let slot = 1; slot <= count; slot += 1) slots.add(slot);
+  for (const { slot } of copies) if (count === 0 || slots.size < count) slots.add(slot);
+  const taskNodes = new Map(tasks.map(({ slot, nodeId }) => [slot, nodeId]));
+  return [...slots]
+    .sort((a, b) => a - b)
+    .map((slot) => {
+      const nodeId =
+        taskNodes.get(slot) ??
+        service.slots?.[slot]?.nodeId ??
+        copies.find((copy) => copy.slot === slot)?.volume.nodeId;
+      return { slot, key: String(slot), ...(nodeId === undefined ? {} : { nodeId }) };
+    });
+}
+
+/** Returns the names of the volumes that a backup of the slot contains: its writable named local volumes. */
+export function backedUpVolumes(service: Service, slot: number, node?: NodeObject): string[] {
+  const mounts = volumesOf(nextTaskOf(service, slot), node).filter(({ isWritable }) => isWritable);
+  return [...new Set(mounts.map(({ name }) => name))].sort();
+}
+
+/** Returns the replica's running task, if it has one. */
+export function runningTaskOf(
+  view: ClusterView,
+  serviceId: string,
+  { slot, nodeId }: Replica,
+): Task | undefined {
+  return view
+    .tasksByService(serviceId)
+    .filter((task) => task.slot === slot && (nodeId === undefined || task.nodeId === nodeId))
+    .find((task) => shouldRun(task) && task.status.state === "running");
+}

@@ -1,0 +1,130 @@
+/**
+ * Starts the scheduled backups of volumes and of the cluster state.
+ *
+ * A run's operation is created in the same proposal that advances the schedule's timer, and its ID is derived from the
+ * scheduled time, so a run starts once even if the leader changes. A run that is due while the previous one is still
+ * running waits for it, and several missed runs are made up by one.
+ */
+import type { UnixMs } from "../ids.ts";
+import {
+  BACKUP_SCHEDULE_LABEL,
+  BACKUP_TIMEZONE_LABEL,
+  readBackupPolicy,
+} from "../objects/backup-labels.ts";
+import type { BackupPolicy, BackupTimer, VolumeBackupDetails } from "../objects/backup.ts";
+import { nextTime, parseCron, timeZone } from "../objects/cron.ts";
+import { CLOCK_SKEW_MS_MAX } from "../objects/job-schedule.ts";
+import type { Service } from "../objects/service.ts";
+import { STACK_LABEL } from "../objects/stack.ts";
+import type { Draft } from "../store/action.ts";
+import { clusterLevel, VOLUMES_LEVEL } from "../store/levels.ts";
+import type { Plan, Planner, PlanInput } from "../store/plan.ts";
+
+const ID_LENGTH = 25;
+
+/** Returns a new operation that backs up a service's volumes. */
+export function volumeBackupOperation(
+  id: string,
+  { id: serviceId, spec }: Service,
+  policy: BackupPolicy,
+  options: Pick<VolumeBackupDetails, "only" | "isForced"> = {},
+): Draft<"operation"> {
+  const stack = spec.Labels?.[STACK_LABEL];
+  return {
+    id,
+    details: { kind: "backup", serviceId, serviceName: spec.Name, policy, results: [], ...options },
+    title: `back up ${spec.Name}`,
+    state: "running",
+    message: "Starting",
+    ...(stack === undefined ? {} : { stack }),
+    locks: [`backup/${serviceId}`],
+    fenced: [],
+  };
+}
+
+/** Returns a new operation that backs up the cluster state. */
+export function clusterBackupOperation(id: string): Draft<"operation"> {
+  return {
+    id,
+    details: { kind: "cluster-backup" },
+    title: "back up the cluster state",
+    state: "running",
+    message: "Starting",
+    locks: ["cluster-backup"],
+    fenced: [],
+  };
+}
+
+type Schedule = {
+  table: "service" | "cluster";
+  owner: { id: string; backupTimer?: BackupTimer };
+  cron: string | undefined;
+  timezone: string;
+  operation(id: string): Draft<"operation"> | undefined;
+};
+
+export const planScheduledBackups: Planner = (input) => {
+  const { view } = input;
+  const plan: Plan = { actions: [], reasons: [] };
+  const cluster = view.cluster();
+  if (!cluster || clusterLevel(view) < VOLUMES_LEVEL) return plan;
+  planSchedule(input, plan, {
+    table: "cluster",
+    owner: cluster,
+    cron: cluster.backup?.schedule,
+    timezone: cluster.backup?.timezone ?? "UTC",
+    operation: clusterBackupOperation,
+  });
+  for (const service of view.services()) {
+    const { Labels } = service.spec;
+    const cron = Labels?.[BACKUP_SCHEDULE_LABEL];
+    if (cron === undefined && !service.backupTimer) continue;
+    planSchedule(input, plan, {
+      table: "service",
+      owner: service,
+      cron,
+      timezone: Labels?.[BACKUP_TIMEZONE_LABEL] ?? "UTC",
+      operation: (id) => {
+        const policy = readBackupPolicy(Labels);
+        return typeof policy === "object" ? volumeBackupOperation(id, service, policy) : undefined;
+      },
+    });
+  }
+  return plan;
+};
+
+function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule): void {
+  const { table, cron, timezone } = schedule;
+  const { id, backupTimer: timer } = schedule.owner;
+  const wakeAt = (atMs: UnixMs) => {
+    plan.wakeAtMs = Math.min(plan.wakeAtMs ?? atMs, atMs);
+  };
+  if (cron === undefined) {
+    if (timer) plan.actions.push({ type: "update", table, id, set: {}, unset: ["backupTimer"] });
+    return;
+  }
+  const text = `${cron} ${timezone}`;
+  // A timer that was set by a clock far in the future would suspend backups until then.
+  if (timer?.schedule === text && timer.setAtMs <= nowMs + CLOCK_SKEW_MS_MAX) {
+    if (nowMs < timer.dueAtMs) return wakeAt(timer.dueAtMs);
+    // The time comes first, because users abbreviate IDs. Its digits are reversed, so that prefixes differ.
+    const time = [...timer.dueAtMs.toString(36)].reverse().join("");
+    const object = schedule.operation(`${id.slice(0, 4)}${time}${id.slice(4)}`.slice(0, ID_LENGTH));
+    if (!object) return;
+    const isRunning = view
+      .operations()
+      .some(
+        ({ state, locks }) =>
+          state === "running" && locks.some((lock) => object.locks.includes(lock)),
+      );
+    if (isRunning) return;
+    if (!view.operation(object.id))
+      plan.actions.push({ type: "create", table: "operation", object });
+  }
+  const [times, zone] = [parseCron(cron), timeZone(timezone)];
+  const dueAtMs = typeof times === "string" || !zone ? undefined : nextTime(times, zone, nowMs);
+  if (dueAtMs === undefined) return;
+  const backupTimer = { schedule: text, setAtMs: nowMs, dueAtMs };
+  plan.actions.push({ type: "update", table, id, set: { backupTimer } });
+  wakeAt(dueAtMs);
+}

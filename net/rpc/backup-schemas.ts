@@ -1,0 +1,97 @@
+/** The restic jobs that a node runs for the leader, and their results. See agent/backups/DESIGN.md. */
+import { z } from "zod";
+import { KEEP_PERIODS } from "../../core/objects/backup.ts";
+
+/** The maximum number of snapshots in a listing. Older ones are left out. */
+export const SNAPSHOTS_MAX = 2_000;
+export const JOB_MESSAGE_LENGTH_MAX = 2_000;
+
+const text = z.string().max(4_096);
+const texts = z.array(text).max(1_000);
+const snapshotId = z.string().regex(/^[\da-f]{8,64}$/);
+
+const repositoryAccess = z.object({
+  repository: text,
+  image: text,
+  registryAuth: z.string().exactOptional(),
+  /** restic's environment variables, which contain the password and the S3 credentials. */
+  env: z.record(z.string().regex(/^[A-Z_]+$/), text),
+});
+
+/** The snapshots of one replica, or of the cluster state. */
+const series = z.object({ host: text, tags: texts });
+
+/** An engine volume, and its name in the snapshot. The labels and driver options are used to create it. */
+const jobVolume = z.object({
+  name: text,
+  source: text,
+  labels: z.record(text, text),
+  options: z.record(text, text),
+});
+const volumes = z.array(jobVolume).max(1_000);
+
+const backupJob = z.discriminatedUnion("type", [
+  /** Lists the snapshots that have all the tags. `shouldPrepare` also creates the repository and removes stale locks. */
+  z.object({ type: z.literal("list"), tags: texts, shouldPrepare: z.boolean() }),
+  z.object({ type: z.literal("save-files"), series, volumes }),
+  z.object({
+    type: z.literal("save-dump"),
+    series,
+    containerId: z.string().regex(/^[\da-f]{12,64}$/),
+    command: text,
+    fileName: text,
+  }),
+  z.object({
+    type: z.literal("forget"),
+    tags: texts,
+    keep: z.partialRecord(z.enum(KEEP_PERIODS), z.number().int().positive()),
+  }),
+  /** Creates missing volumes, checks the free space, and saves any existing content as a snapshot of `safety`. */
+  z.object({
+    type: z.literal("prepare-restore"),
+    snapshotId,
+    volumes,
+    mustBeNew: z.boolean(),
+    safety: series,
+  }),
+  /** Replaces the content of the volumes. */
+  z.object({ type: z.literal("restore"), snapshotId, volumes }),
+]);
+
+export const backupJobRequest = z.object({
+  /** Requests with the same ID refer to the same run of the job. */
+  id: text,
+  access: repositoryAccess,
+  job: backupJob,
+  timeoutMs: z.number().positive(),
+  shouldAbort: z.boolean(),
+});
+
+const snapshot = z.object({ id: snapshotId, atMs: z.number(), tags: texts });
+const message = z.string().max(JOB_MESSAGE_LENGTH_MAX);
+const jobResult = z.object({
+  snapshots: z.array(snapshot).max(SNAPSHOTS_MAX).exactOptional(),
+  snapshotId: snapshotId.exactOptional(),
+  addedBytes: z.number().exactOptional(),
+  isNewRepository: z.boolean().exactOptional(),
+  /** Set if the snapshot lacks files that restic could not read. */
+  warning: message.exactOptional(),
+});
+const progress = z.object({ doneBytes: z.number(), totalBytes: z.number().exactOptional() });
+
+/** A job is still running if it has neither a result nor an error. */
+export const backupJobStatus = z.object({
+  progress: progress.exactOptional(),
+  result: jobResult.exactOptional(),
+  error: message.exactOptional(),
+});
+
+export type RepositoryAccess = z.output<typeof repositoryAccess>;
+export type Series = z.output<typeof series>;
+export type JobVolume = z.output<typeof jobVolume>;
+export type BackupJob = z.output<typeof backupJob>;
+export type JobRequest = z.output<typeof backupJobRequest>;
+export type JobResult = z.output<typeof jobResult>;
+export type JobProgress = z.output<typeof progress>;
+export type JobStatus = z.output<typeof backupJobStatus>;
+export type Snapshot = z.output<typeof snapshot>;
