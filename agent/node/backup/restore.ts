@@ -22,6 +22,7 @@ import { newId, type NodeId, type RaftIndex, type UnixMs } from "../../../core/i
 import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import type { NodeAvailability, NodeObject } from "../../../core/objects/node.ts";
+import type { Operation } from "../../../core/objects/operation.ts";
 import { configurationOf } from "../../../core/raft/configuration.ts";
 import { openSqliteLog } from "../../../core/raft/sqlite-log.ts";
 import type { Random } from "../../../core/random.ts";
@@ -118,7 +119,8 @@ export async function restoreCluster(input: {
   rows.put("node", self);
   // The running operations of the backup have ended in the original cluster, so their drivers must only clean up.
   for (const operation of rows.operations()) {
-    if (operation.state === "running") rows.put("operation", { ...operation, isCancelled: true });
+    if (operation.state === "running")
+      rows.put("operation", { ...withoutTerm(operation), isCancelled: true });
   }
   const formerManagerIds = managers.map(({ id }) => id);
   const report = input.volumes;
@@ -150,6 +152,11 @@ function withKnownKeys({ dataKeys, ...cluster }: Cluster, backup: Backup): Clust
       ...(nextId !== undefined && isKnown(nextId) ? { nextId } : {}),
     },
   };
+}
+
+/** A new Raft log starts at FIRST_TERM, and no driver may write to an operation that names a later term. */
+function withoutTerm({ term: _, ...operation }: Operation): Operation {
+  return operation;
 }
 
 function demoted(node: NodeObject, index: RaftIndex, nowMs: UnixMs): NodeObject {
@@ -192,7 +199,10 @@ export function writeLogFromState(
   }
   // Continue at a much higher index, so that object versions from the lost part of the log are never reused.
   const next = index + INDEX_GAP;
-  const bodies = rows.map(({ table, object }) => ({ table, body: JSON.stringify(object) }));
+  const bodies = rows.map((row) => ({
+    table: row.table,
+    body: JSON.stringify(row.table === "operation" ? withoutTerm(row.object) : row.object),
+  }));
   const snapshot = encodeSnapshot(next, bodies);
   writeRestoredLog(
     join(dataDir, "raft"),
