@@ -21,6 +21,7 @@ import { hypotheticalTask } from "../../core/scheduler/why.ts";
 import type { Draft, StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { OperationRun, OperationUpdate } from "../operations/runner.ts";
+import { isReconnecting, settleNodes } from "./settle.ts";
 
 /** The maximum number of tasks that move at once. Each service is also limited by its update parallelism. */
 const BATCH_MAX = 16;
@@ -34,6 +35,7 @@ export type RebalanceDeps = { random: Random; nowMs(): UnixMs };
 export async function rebalance(run: Run, deps: RebalanceDeps): Promise<void> {
   try {
     await finishBatch(run, deps);
+    await settleNodes(run);
     // The plan can have thousands of moves, so it is not stored. The next leader plans the rest again.
     let queue = run.read((view) => {
       const { serviceIds } = run.operation.details;
@@ -41,7 +43,7 @@ export async function rebalance(run: Run, deps: RebalanceDeps): Promise<void> {
       return planRebalance(view, services, deps.nowMs()).moves;
     });
     while (queue.length > 0 && run.operation.details.failures.length < FAILURES_MAX) {
-      run.cancelled.throwIfAborted();
+      await settleNodes(run);
       await run.commit((view, { details }) => startBatch(view, details, queue, deps));
       const started = new Set(run.operation.details.batch.map(({ oldId }) => oldId));
       if (started.size === 0) break;
@@ -167,9 +169,9 @@ function resultOf(
     const isStopping = old && mayStillRun(view, old) && nowMs < old.updatedAtMs + stopWaitMs([old]);
     return isStopping ? undefined : "moved";
   }
-  if (isUnschedulable(task)) return { task, reason: err ?? message };
-  if (view.node(task.nodeId ?? "")?.status.state === "down")
-    return { task, reason: "the node is down" };
+  const node = view.node(task.nodeId ?? "");
+  if (isUnschedulable(task) && !isReconnecting(node)) return { task, reason: err ?? message };
+  if (node?.status.state === "down") return { task, reason: "the node is down" };
   const deadlineMs = progressDeadlineMs(service.spec);
   if (nowMs < task.updatedAtMs + deadlineMs) return undefined;
   return { task, reason: `it is still ${state} after ${showDuration(deadlineMs)}` };

@@ -24,6 +24,7 @@ import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { OperationRun, OperationUpdate } from "../operations/runner.ts";
+import { settleNodes } from "./settle.ts";
 
 /** How long a step may wait without any change. It is longer than the default progress deadline, which ends a drain. */
 const STALL_MS = 30 * 60_000;
@@ -99,9 +100,10 @@ async function moveData(run: Run, deps: RetireDeps): Promise<void> {
   const started = new Set<string>();
   while (!run.operation.details.before) {
     await finishMove(run);
+    await settleNodes(run);
     const move = run.read((view) => nextMove(view, nodeOf(run, view), deps));
     if (move) await waitWhile(run, (view) => obstacleOf(view, nodeOf(run, view), move));
-    run.cancelled.throwIfAborted();
+    await settleNodes(run);
     let name: string | undefined;
     // The wait may have been long, so plan again.
     await run.commit((view, { details: { kind, nodeId } }) => {
