@@ -191,7 +191,11 @@ export function completeSlot(
   if (details.newVolume !== undefined)
     return names.map((name) => putVolume(view, target, name, {}));
   const hasMoved = sourceId !== undefined && sourceId !== nodeId;
-  const actions = hasMoved ? handOver(view, { sourceId, target, names }) : [];
+  // The source may be incomplete after an earlier, failed restore.
+  const current = names.filter(
+    (name) => hasMoved && !view.volume(volumeId({ nodeId: sourceId, name }))?.stale,
+  );
+  const actions = hasMoved ? handOver(view, { sourceId, target, names: current }) : [];
   const lastBackup = { atMs: slot.snapshotAtMs, snapshotId: shortId(slot.snapshotId) };
   const user = { serviceName: details.serviceName, slot: slot.slot };
   for (const name of names) {

@@ -4,6 +4,7 @@ import type { BackupPolicy, RestoreSlot } from "../../core/objects/backup.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
 import type { Service } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
+import { isStateful } from "../../core/objects/stateful.ts";
 import { volumeId } from "../../core/objects/volume.ts";
 import { matchesConstraints } from "../../core/placement/constraint.ts";
 import type { Draft } from "../../core/store/action.ts";
@@ -181,7 +182,7 @@ function planSlot(view: ClusterView, request: RestoreRequest, input: SlotInput):
   return { ...base, volumes, ...(sourceId === undefined ? {} : { sourceId }) };
 }
 
-/** Returns why the replica cannot move to the node. A paused node is allowed, because recovery starts with those. */
+/** Returns why the replica cannot move to the node. During a recovery, all nodes are paused. */
 function targetProblem(
   view: ClusterView,
   service: Service,
@@ -190,6 +191,11 @@ function targetProblem(
 ): string | undefined {
   if (replica.slot === 0) return "a task of a global service cannot move to another node";
   if (node.spec.Availability === "drain") return "the node is drained";
+  const isActive = ({ spec, status }: NodeObject) =>
+    spec.Availability === "active" && status.state === "ready";
+  if (!isActive(node) && !isStateful(service.spec) && view.nodes().some(isActive)) {
+    return "the node is paused, so the task would start on an active node without its data";
+  }
   const { Constraints = [], MaxReplicas } = service.spec.TaskTemplate.Placement ?? {};
   if (!matchesConstraints(Constraints, node))
     return "the node does not satisfy the service's placement constraints";

@@ -39,10 +39,15 @@ export function replicasWithData(view: ClusterView, service: Service): Replica[]
   return [...slots]
     .sort((a, b) => a - b)
     .map((slot) => {
-      const nodeId =
-        taskNodes.get(slot) ??
-        service.slots?.[slot]?.nodeId ??
-        copies.find((copy) => copy.slot === slot)?.volume.nodeId;
+      const holderIds = copies
+        .filter((copy) => copy.slot === slot)
+        .map(({ volume }) => volume.nodeId);
+      const assignedId = taskNodes.get(slot) ?? service.slots?.[slot]?.nodeId;
+      // A slot can be assigned to a node that fails before the task starts, and that then has none of its data.
+      const isCredible =
+        assignedId !== undefined &&
+        (holderIds.includes(assignedId) || view.node(assignedId)?.status.state === "ready");
+      const nodeId = isCredible ? assignedId : (holderIds[0] ?? assignedId);
       return { slot, key: String(slot), ...(nodeId === undefined ? {} : { nodeId }) };
     });
 }

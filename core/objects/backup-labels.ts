@@ -46,7 +46,7 @@ const DUMP_LENGTH_MAX = 4_096;
 const S3_REPOSITORY =
   /^s3:(?:https?:\/\/)?(?:\w[\w.-]*|\[[\da-fA-F:]+\])(?::\d{1,5})?(?:\/[\w.=+-]+)+\/?$/;
 const DIRECTORY_REPOSITORY = /^(?:\/(?!\.\.?(?:\/|$))[^/\p{Cc}]+)+\/?$/u;
-const IMAGE = /^\w[\w.:/@-]*$/;
+const IMAGE = /^\w[\w.:-]*(?:[/@]\w[\w.:-]*)*$/;
 
 /** Reports whether the repository is a directory of the node, as opposed to an S3 bucket. */
 export function isDirectoryRepository(repository: string): boolean {

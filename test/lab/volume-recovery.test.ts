@@ -160,6 +160,7 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
         POLL,
       ),
     ).toBe("kept");
+    expect(await sh(first, "shoal volume ls shop_data")).toContain("stale (moved to");
     expect(await first.docker("service", "logs", "shop_db")).not.toContain("initdb");
     const operations = JSON.parse(await sh(first, "shoal operation ls --json")) as OperationInfo[];
     expect(operations.filter(({ State }) => State === "running")).toEqual([]);

@@ -15,6 +15,7 @@ import { NETWORK_ROUTES } from "./networks.ts";
 import { NODE_ROUTES } from "./nodes.ts";
 import { OPERATION_ROUTES } from "./operations.ts";
 import { OVERVIEW_ROUTES } from "./overview.ts";
+import { RESUME_NODES_ROUTE } from "./resume-nodes.ts";
 import { SERVICE_ROUTES } from "./services.ts";
 import { SHOAL_ROUTES } from "./shoal.ts";
 import { SLOT_ROUTES } from "./slots.ts";
@@ -44,6 +45,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...NODE_ROUTES,
   ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
+  RESUME_NODES_ROUTE,
   ...SERVICE_ROUTES,
   ...SHOAL_ROUTES,
   ...SLOT_ROUTES,

@@ -1,4 +1,4 @@
-/** Defines `shoal node retire` and `shoal rebalance`. */
+/** Defines `shoal node` and `shoal rebalance`. */
 import { type Command, Option } from "commander";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
 
@@ -14,7 +14,9 @@ export function addMaintenanceCommands(program: Command): void {
       .option("-d, --detach", "Print the operation's ID instead of waiting for it to finish");
   const effectOf = (flags: PlanFlags) => (flags.dryRun ? "reads" : "changes");
 
-  const node = program.command("node").description("Retire nodes; see docker node for other tasks");
+  const node = program
+    .command("node")
+    .description("Retire or resume nodes; see docker node for other tasks");
   withPlan(node.command("retire"))
     .description("Move a node's volumes to other nodes, and then drain, demote and remove the node")
     .argument("<node>", "Name, ID or ID prefix")
@@ -22,6 +24,16 @@ export function addMaintenanceCommands(program: Command): void {
       runWithClient(command, effectOf(flags), async (api) => {
         const { retireNode } = await import("./maintenance.ts");
         await retireNode(api, ref, flags);
+      }),
+    );
+  withEndpoint(node.command("resume"))
+    .description(
+      "Make all paused nodes active in one step, so that tasks start next to their volumes",
+    )
+    .action((_flags: unknown, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { resumeNodes } = await import("./resume-nodes.ts");
+        await resumeNodes(api);
       }),
     );
   withPlan(program.command("rebalance"))

@@ -105,7 +105,11 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /shoal/v1/stacks/:id/{plan,rollback}",
     ],
   ],
-  ["steer", "cluster", ["POST /nodes/:id/update", "DELETE /nodes/:id"]],
+  [
+    "steer",
+    "cluster",
+    ["POST /nodes/:id/update", "POST /shoal/v1/nodes/resume", "DELETE /nodes/:id"],
+  ],
   ["steer", "cluster", ["POST /shoal/v1/nodes/:id/retire"]],
   ["steer", "shared", ["POST /shoal/v1/rebalance"]],
   ["all", "engine", ["GET /{images/:id/json,plugins/:id/json,volumes/:id}"]],
