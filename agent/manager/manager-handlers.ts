@@ -10,6 +10,7 @@ import { createCertificateSigner, type SignCertificate } from "../sealing/certif
 import type { Vault } from "../sealing/vault.ts";
 import { createCallers } from "./callers.ts";
 import { type BootstrapResponder, certificateHandlers } from "./certificate-handlers.ts";
+import { imageHandlers } from "./image-handlers.ts";
 import type { Manager } from "./manager.ts";
 import { membershipHandlers } from "./membership-handlers.ts";
 import { networkHandlers } from "./network-handlers.ts";
@@ -65,6 +66,7 @@ export function managerRpc(options: {
       ...membershipHandlers({ ...shared, nodeId }),
       ...networkHandlers({ ...shared, netDoctor }),
       ...volumeHandlers(shared),
+      ...imageHandlers(shared),
     },
     onRaftNote: (connection, data) =>
       manager.receiveRaft(callers.idOf(connection), data, connection.peer.address),

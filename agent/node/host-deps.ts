@@ -86,6 +86,7 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
       host.attachments.take(message);
       host.attachmentNames.take(message);
       host.encryption.take(message);
+      host.imageCleanup.take(message);
       if (message.type === "complete") host.volumes.sessionOpened();
     },
     startThreads: async (member, deps) => {

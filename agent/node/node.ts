@@ -124,6 +124,7 @@ export function createNode(options: NodeOptions): Node {
       host.attachmentNames.stop();
       host.encryption.stop();
       host.volumes.stop();
+      host.imageCleanup.stop();
       host.clock.stop();
       await stopNode(life, reason);
       await host.composeThread.close();

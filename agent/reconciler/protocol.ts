@@ -71,6 +71,9 @@ export type ReconcilerInput =
    * message follows.
    */
   | { type: "image-seeded"; id: number; rateLimit?: string }
+  /** Makes starting tasks wait until `release-images` (image-hold.ts). The response is `images-held`. */
+  | { type: "hold-images" }
+  | { type: "release-images" }
   /** Removes every task container, network and assignment, when the node leaves the cluster. The response is `done`. */
   | { type: "wipe" }
   /** Stops all task containers because the host is shutting down. The response is `tasks-stopped`. */
@@ -83,6 +86,8 @@ export type ReconcilerResponse =
   | { type: "description"; description: NodeDescription }
   | { type: "use"; use: LocalUsage }
   | { type: "kept"; isKept: boolean }
+  /** `references` are the images of the tasks that are assigned to this node. */
+  | { type: "images-held"; references: string[] }
   /** The response to `stop-tasks`. `left` has the names of the containers that are still running. */
   | { type: "tasks-stopped"; left: string[] }
   | { type: "done" };

@@ -62,6 +62,8 @@ export type Reconciler = {
   describe(): Promise<NodeDescription>;
   /** Returns the task containers that were running when the engine's state was last read. */
   running(): RunningContainer[];
+  /** Returns the image references of the assigned tasks. */
+  taskImages(): string[];
   /** Returns the engine's data directory, or undefined until the engine has responded. */
   engineDataDir(): string | undefined;
   /**
@@ -178,6 +180,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
     describe: engine.describe,
     running,
+    taskImages: () => [...set.now().tasks.values()].map(({ spec }) => spec.ContainerSpec.Image),
     engineDataDir: engine.dataDir,
     keepsNetworkOf: (attachmentId) => {
       const networkId = set.attachedNetworks().get(attachmentId);

@@ -10,6 +10,7 @@ import { createDocker } from "./docker.ts";
 import { createPlugins } from "./engine-plugins.ts";
 import { isFirstSinceBoot } from "./reboot-detection.ts";
 import { createImages, type Images } from "./image.ts";
+import { createImageHold } from "./image-hold.ts";
 import { openLocalStore } from "./local-store.ts";
 import { createLivenessProbes } from "./liveness-probes.ts";
 import { createDockerNetworks } from "./networks.ts";
@@ -43,6 +44,7 @@ export function startReconcilerWorker(): void {
     return reconciler;
   };
   const seeds = createSiteSeeds((output) => server.notify(output));
+  const imageHold = createImageHold();
   const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
     async (input) => {
       switch (input.type) {
@@ -50,7 +52,7 @@ export function startReconcilerWorker(): void {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
           const docker = createDocker(engineSocket);
-          images = createImages(docker, { seed: seeds.seed });
+          images = imageHold.guard(createImages(docker, { seed: seeds.seed }));
           reconciler = startReconciler({
             docker,
             images,
@@ -104,6 +106,12 @@ export function startReconcilerWorker(): void {
         case "image-answered":
         case "image-seeded":
           seeds.take(input);
+          return undefined;
+        case "hold-images":
+          imageHold.hold();
+          return { type: "images-held", references: running().taskImages() };
+        case "release-images":
+          imageHold.release();
           return undefined;
         case "stop-tasks":
           return { type: "tasks-stopped", left: await running().stopTasks() };

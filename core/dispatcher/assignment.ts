@@ -7,6 +7,7 @@
  */
 import type { NetworkId, NodeId, ServiceId, TaskId } from "../ids.ts";
 import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
+import type { ImageCleanup } from "../objects/image-cleanup.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Config, Secret } from "../objects/secret.ts";
@@ -127,6 +128,8 @@ export type NodeSettings = {
   heartbeatPeriodMs: number;
   dataPathPort: number;
   hostname: string;
+  /** Present if the node's labels enable the removal of unused images. */
+  imageCleanup?: ImageCleanup;
 };
 
 /**

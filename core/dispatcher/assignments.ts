@@ -18,6 +18,7 @@ import {
   type PublishPolicy,
   publishPolicyOf,
 } from "../objects/balancing.ts";
+import { readImageCleanup } from "../objects/image-cleanup.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { heartbeatPeriodOf } from "../objects/node-absence.ts";
 import type { Service } from "../objects/service.ts";
@@ -148,6 +149,7 @@ export function settingsItem(
 ): AssignmentItem | undefined {
   const cluster = view.cluster();
   if (!cluster) return undefined;
+  const imageCleanup = readImageCleanup(node.spec.Labels);
   return {
     key: `settings/${node.id}`,
     kind: "settings",
@@ -163,6 +165,7 @@ export function settingsItem(
       heartbeatPeriodMs: heartbeatPeriodOf(node, cluster.spec.Dispatcher.HeartbeatPeriod / 1e6),
       dataPathPort: cluster.dataPathPort,
       hostname: node.description?.Hostname ?? "",
+      ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),
     },
   };
 }

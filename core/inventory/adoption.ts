@@ -6,6 +6,7 @@ import type { NodeId } from "../ids.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
 import { isStateful, moveSlot } from "../objects/stateful.ts";
+import { isTaskDead } from "../objects/task.ts";
 import { type Volume, VOLUME_USERS_MAX, type VolumeUser, volumeId } from "../objects/volume.ts";
 import { lastStarted } from "../placement/data-places.ts";
 import { slotKeyOf } from "../placement/slot.ts";
@@ -81,8 +82,9 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
   // A slot without named volumes may keep its data in a bind mount, so it follows the host.
   const moving = [...withData, ...pinned.filter(({ names }) => names.length === 0)];
   actions.push(...pinSlots(view, moving, host.node.id));
+  actions.push(...retireTasks(view, formerId, inherited));
   if (former && former.status.state !== "down") {
-    // Until the former node is down, its tasks would count as the current users of the volumes.
+    // Otherwise the replacement tasks would wait until the node's heartbeats time out.
     const message = `replaced by node ${host.node.id}`;
     const status = { ...former.status, state: "down", message } as const;
     actions.push({
@@ -171,6 +173,26 @@ function pinSlots(view: ClusterView, slots: readonly PinnedSlot[], nodeId: NodeI
     const set = { slots: service.slots ?? {} };
     return { type: "update", table: "service", id, ifVersion: service.version, set } as const;
   });
+}
+
+/** Ends the former node's tasks, which would otherwise still count as the current users of the volumes. */
+function retireTasks(
+  view: ClusterView,
+  formerId: NodeId,
+  inherited: Adoption["inherited"],
+): StoreAction[] {
+  const former = view.node(formerId);
+  return view
+    .tasksByNode(formerId)
+    .filter((task) => task.desiredState === "running" && !isTaskDead(task.status.state))
+    .filter((task) => volumesOf(task, former).some(({ name }) => inherited.has(name)))
+    .map(({ id, version }) => ({
+      type: "update",
+      table: "task",
+      id,
+      ifVersion: version,
+      set: { desiredState: "shutdown", isSuspended: true },
+    }));
 }
 
 /** Finds the slots that last ran on the node, by volume name. A node of version 0.2.0 has no volume records. */

@@ -13,6 +13,7 @@ import {
   type NoteDeclaration,
   returns,
 } from "./declare.ts";
+import { localImages } from "./image-schemas.ts";
 import { type FanOutMethods, type QueryMethods, queryMethodDeclarations } from "./node-queries.ts";
 import type {
   LayerPart,
@@ -290,6 +291,11 @@ const PROTOCOL_METHODS = {
     result: returns<{ index: RaftIndex; kept: string[] }>(),
     paramsBytesMax: 2 * PARAMS_BYTES_MAX,
   },
+  /**
+   * Returns the IDs of those of the caller's images that no service, rollback or backup needs. Managers up to version
+   * 0.2.0 do not have this method.
+   */
+  "unneeded-images": { role: "worker", params: localImages, result: returns<{ ids: string[] }>() },
   /** Marks the caller's node down at once because it is leaving. A manager is first removed from Raft. */
   "node-leave": { role: "worker", params: z.object({ force: z.boolean() }), result: returns() },
   /**

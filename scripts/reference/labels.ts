@@ -179,6 +179,24 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Sets how long the node can be unreachable before its tasks are rescheduled",
     topic: "troubleshooting",
   },
+  "shoal.image-cleanup.high": {
+    scope: "node",
+    values: "A percentage from `1` to `99`",
+    description: "Removes unused images once the Docker Engine's disk is this full",
+    topic: "volumes",
+  },
+  "shoal.image-cleanup.low": {
+    scope: "node",
+    values: "A lower percentage. Default: 10 below the high watermark",
+    description: "Sets the disk usage at which the removal of images stops",
+    topic: "volumes",
+  },
+  "shoal.image-cleanup.min-age": {
+    scope: "node",
+    values: "A duration up to `24h`. Default: `5m`",
+    description: "Sets how long the cleanup must have seen an image unused before removing it",
+    topic: "volumes",
+  },
   "shoal.restart-hold": {
     scope: "node",
     values: "A duration up to `24h`. Default: `30s`",

@@ -18,6 +18,7 @@ import {
 } from "../../specs/request/filters.ts";
 import { isTruthy, parseVersion } from "../../specs/request/go-values.ts";
 import { findNode, namesOf } from "../../specs/request/lookup.ts";
+import { checkImageCleanup } from "../../specs/validate/image-cleanup.ts";
 import { requireLabels } from "../../specs/validate/new-labels.ts";
 import { controlError } from "../../specs/request/problem.ts";
 import { renderNode } from "../../specs/render/render.ts";
@@ -94,6 +95,7 @@ export const NODE_ROUTES = [
             refuseManagerBehindNat(found);
           }
           requireLabels(view, spec.Labels, found.spec.Labels);
+          checkImageCleanup(view, found, spec.Labels);
           return found;
         });
         if (node.spec.Role === "manager" && spec.Role === "worker") {

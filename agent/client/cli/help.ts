@@ -29,6 +29,7 @@ import stacks from "../../manual/stacks.md" with { type: "text" };
 import stateful from "../../manual/stateful.md" with { type: "text" };
 import troubleshooting from "../../manual/troubleshooting.md" with { type: "text" };
 import upgrade from "../../manual/upgrade.md" with { type: "text" };
+import volumes from "../../manual/volumes.md" with { type: "text" };
 import { nearestName } from "../../specs/nearest-name.ts";
 import { type Topic, TOPIC_ALIASES, TOPICS } from "./topics.ts";
 
@@ -41,6 +42,7 @@ export const PAGES: Record<Topic, string> = {
   services,
   stacks,
   stateful,
+  volumes,
   jobs,
   network,
   "container-options": containerOptions,

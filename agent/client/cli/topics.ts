@@ -8,6 +8,7 @@ export const TOPICS = [
   "services",
   "stacks",
   "stateful",
+  "volumes",
   "backups",
   "jobs",
   "network",

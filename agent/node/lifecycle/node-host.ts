@@ -20,6 +20,7 @@ import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
+import { type ImageCleanupSchedule, scheduleImageCleanup } from "../../image-cleanup/schedule.ts";
 import { startVolumeReporter, type VolumeReporter } from "../../inventory/reporter.ts";
 import type { VolumeQueries } from "../../inventory/volume-queries.ts";
 import { createLogSource, type LogSource } from "../../logs/source.ts";
@@ -85,6 +86,7 @@ export type NodeHost = {
   readonly volumes: VolumeReporter;
   /** Loads the code that measures and deletes volumes. */
   volumeQueries(): Promise<VolumeQueries>;
+  readonly imageCleanup: ImageCleanupSchedule;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
   /**
@@ -181,6 +183,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
       (volumeQueries ??= import("../../inventory/volume-queries.ts").then((module) =>
         module.createVolumeQueries(createEngine(engineSocket), log),
       )),
+    imageCleanup: createImageCleanup(options, now),
     logSource: createLogSource({ nodeId, socketPath: engineSocket }),
     doctor: createDoctor(options, now),
     countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),
@@ -226,6 +229,24 @@ export function sessionOf({ state }: LifecycleState) {
 /** Returns the local components (reconciler, mesh and DNS), if they are running. */
 export function localComponentsOf({ state }: LifecycleState): LocalComponents | undefined {
   return state.type === "member" || state.type === "locked" ? state.local : undefined;
+}
+
+function createImageCleanup(options: NodeOptions, now: LifecycleState): ImageCleanupSchedule {
+  const disconnected = () =>
+    new ClusterError("unavailable", "This node is not connected to the leader");
+  return scheduleImageCleanup({
+    engine: createEngine(options.engineSocket),
+    isMember: () => now.state.type === "member",
+    askUnneeded: async (images) => {
+      const connection = sessionOf(now)?.connection();
+      if (!connection) throw disconnected();
+      const limits = { timeoutMs: REPORT_TIMEOUT_MS };
+      return (await connection.request("unneeded-images", { images }, limits)).ids;
+    },
+    holdImages: (work) =>
+      localComponentsOf(now)?.holdImages(work) ?? Promise.reject(disconnected()),
+    log: options.log.child({ component: "image-cleanup" }),
+  });
 }
 
 /** Creates the network diagnostics (`doctor`). Their code is loaded on first use, because most hosts never need it. */

@@ -46,6 +46,7 @@ import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
 const ACKS_MAX = 1_000;
 const DESCRIBE_TIMEOUT_MS = 10_000;
 const PULL_TIMEOUT_MS = 60 * 60_000;
+const HOLD_IMAGES_TIMEOUT_MS = 10_000;
 const USAGE_TIMEOUT_MS = 5_000;
 const ATTACHMENT_QUERY_TIMEOUT_MS = 10_000;
 /**
@@ -91,6 +92,8 @@ export type LocalComponents = {
    * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.
    */
   askMesh<T extends MeshQuery>(type: T, timeoutMs: number): Promise<MeshResponseTo<T>>;
+  /** Runs `work` while starting tasks wait for their images. It receives the image references of all tasks. */
+  holdImages<T>(work: (references: string[]) => Promise<T>): Promise<T>;
   /** Stops all task containers for a host shutdown, and returns the names of those that did not stop. */
   stopTasks(): Promise<string[]>;
   /**
@@ -303,7 +306,7 @@ function workerQueries({
   mesh,
 }: LocalWorkers): Pick<
   LocalComponents,
-  "describe" | "keepsNetworkOf" | "ensureImage" | "use" | "askMesh" | "stopTasks"
+  "describe" | "keepsNetworkOf" | "ensureImage" | "use" | "askMesh" | "stopTasks" | "holdImages"
 > {
   return {
     stopTasks: async () => {
@@ -313,6 +316,18 @@ function workerQueries({
       );
       assert(response.type === "tasks-stopped", "unexpected response to stop-tasks");
       return response.left;
+    },
+    holdImages: async (work) => {
+      try {
+        const response = await reconciler.request(
+          { type: "hold-images" },
+          { timeoutMs: HOLD_IMAGES_TIMEOUT_MS },
+        );
+        assert(response.type === "images-held", "unexpected response to hold-images");
+        return await work(response.references);
+      } finally {
+        reconciler.notify({ type: "release-images" });
+      }
     },
     describe: async () => {
       const response = await reconciler.request(

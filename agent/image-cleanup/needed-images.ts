@@ -1,0 +1,43 @@
+/** Decides which images the cluster may still need. No I/O. */
+import type { ServiceSpec } from "../../core/objects/service.ts";
+import type { ClusterView } from "../../core/store/view.ts";
+import type { LocalImage } from "../../net/rpc/image-schemas.ts";
+import { parseImageName } from "../images/image-name.ts";
+
+/** Returns the image references of all services, and of every spec that a rollback can restore. */
+export function neededReferences(view: ClusterView): Set<string> {
+  const revisions = view.stacks().flatMap((stack) => stack.revisions);
+  const specs: ServiceSpec[] = [
+    ...view.services().flatMap(({ spec, previousSpec }) => [spec, previousSpec ?? spec]),
+    ...revisions.flatMap(({ model }) => model.services),
+  ];
+  return new Set([
+    ...specs.map(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image),
+    ...revisions.flatMap(({ images }) => Object.values(images)),
+  ]);
+}
+
+/** Returns a function that reports whether one of the references may denote the image. */
+export function imageMatcher(references: Iterable<string>): (image: LocalImage) => boolean {
+  const keys = new Set<string>();
+  const idPrefixes: string[] = [];
+  for (const reference of references) {
+    // A reference with a tag and a digest keeps both images, because a service can be redeployed with the tag alone.
+    const [tagged = "", digest] = reference.split("@");
+    if (digest !== undefined) keys.add(digest);
+    if (digest === undefined || /:[^/]+$/.test(tagged)) keys.add(tagKey(tagged));
+    // The engine also accepts any prefix of an image's ID.
+    const hex = /^(?:sha256:)?([0-9a-f]{4,64})$/.exec(reference)?.[1];
+    if (hex !== undefined) idPrefixes.push(`sha256:${hex}`);
+  }
+  return ({ id, names }) =>
+    // In the containerd image store, an image's ID is its digest.
+    keys.has(id) ||
+    idPrefixes.some((prefix) => id.startsWith(prefix)) ||
+    names.some((name) => keys.has(name.split("@")[1] ?? tagKey(name)));
+}
+
+function tagKey(reference: string): string {
+  const name = parseImageName(reference);
+  return name ? `${name.registry}/${name.repository}:${name.version}` : reference;
+}
