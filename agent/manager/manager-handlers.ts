@@ -65,7 +65,7 @@ export function managerRpc(options: {
       ...certificateHandlers({ ...shared, managers, sign, form }),
       ...membershipHandlers({ ...shared, nodeId }),
       ...networkHandlers({ ...shared, netDoctor }),
-      ...volumeHandlers(shared),
+      ...volumeHandlers({ ...shared, isConnected: (id) => sessions.sessionOf(id) !== undefined }),
       ...imageHandlers(shared),
     },
     onRaftNote: (connection, data) =>

@@ -1,5 +1,6 @@
 /** The leader's RPC handler for the nodes' reports of their volumes. See agent/inventory/DESIGN.md. */
 import { ClusterError, type ErrorCode } from "../../core/errors.ts";
+import type { NodeId } from "../../core/ids.ts";
 import { planFirstReport } from "../../core/inventory/first-report.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../core/store/levels.ts";
 import { planVolumeReport } from "../../core/volumes/reports.ts";
@@ -21,8 +22,9 @@ export function volumeHandlers(options: {
   manager: Manager;
   callers: Callers;
   log: Logger;
+  isConnected(nodeId: NodeId): boolean;
 }): Pick<RpcHandlers, "report-volumes"> {
-  const { manager, callers, log } = options;
+  const { manager, callers, log, isConnected } = options;
   return {
     "report-volumes": async (report, connection) => {
       callers.requireLeader();
@@ -35,7 +37,7 @@ export function volumeHandlers(options: {
           const plan: typeof planFirstReport = node.volumeReport
             ? planVolumeReport
             : planFirstReport;
-          return { ...plan(view, node, report), index: view.index };
+          return { ...plan(view, node, report, { type: "join", isConnected }), index: view.index };
         });
         if (actions.length === 0) return { kept, index };
         try {

@@ -15,14 +15,18 @@ import type { ClusterView } from "../store/view.ts";
 import type { HostIdentity } from "../volumes/reports.ts";
 import { nextTaskOf, volumesOf } from "../volumes/task-volumes.ts";
 
+/** A host either restores a backup, which had these managers, or joins a cluster whose leader has sessions. */
+export type Arrival =
+  | { type: "restore"; formerManagerIds: readonly NodeId[] }
+  | { type: "join"; isConnected(nodeId: NodeId): boolean };
+
 export type NewHost = HostIdentity & {
   node: NodeObject;
   /** The names of the volumes in the node's first report. */
   volumes: readonly string[];
   /** The locks of running operations. */
   locks: ReadonlySet<string>;
-  /** For a restore: the managers of the backup. */
-  formerManagerIds?: readonly NodeId[];
+  arrival: Arrival;
 };
 
 export type Inheritance = Pick<Volume, "users" | "stale" | "lastBackup">;
@@ -103,19 +107,20 @@ export function planAdoption(view: ClusterView, host: NewHost): Adoption {
 
 /** Returns the ID of the node that the host was before, unless there is none or several are equally likely. */
 function findFormerNode(view: ClusterView, host: NewHost): NodeId | undefined {
-  const { node, hostname, engineId, formerManagerIds } = host;
+  const { node, hostname, engineId, arrival } = host;
   const namesakes = view
     .nodes()
     .filter(({ id, description }) => id !== node.id && description?.Hostname === hostname);
   // Hosts behind different NAT routers can have the same private address, so the public address must match too.
   const atSameAddress = namesakes.filter(
-    ({ dataPathAddr, status }) =>
+    ({ id, dataPathAddr, status }) =>
       dataPathAddr === node.dataPathAddr &&
-      (formerManagerIds !== undefined ||
-        (status.addr === node.status.addr && status.state !== "ready")),
+      (arrival.type === "restore" ||
+        (status.addr === node.status.addr && !arrival.isConnected(id))),
   );
   const departed = namesakes.filter(
-    (other) => hasLeft(other) || formerManagerIds?.includes(other.id),
+    (other) =>
+      hasLeft(other) || (arrival.type === "restore" && arrival.formerManagerIds.includes(other.id)),
   );
   const removedIds = view
     .volumes()

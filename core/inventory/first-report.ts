@@ -11,7 +11,7 @@ import {
   type ReportPlan,
   type VolumeReport,
 } from "../volumes/reports.ts";
-import { planAdoption } from "./adoption.ts";
+import { type Arrival, planAdoption } from "./adoption.ts";
 
 /** The maximum number of records of removed nodes. The limit is enforced when a new node first reports. */
 export const REMOVED_NODE_RECORDS_MAX = 5_000;
@@ -19,19 +19,19 @@ export const REMOVED_NODE_RECORDS_MAX = 5_000;
 /** The node that a host was before, and the stateful slots that the host has taken over from it. */
 export type AdoptedHost = { formerNodeId: NodeId; slots: string[] };
 
-/** Like `planVolumeReport`, for a node that has not reported before. `restore` is given when restoring a backup. */
+/** Like `planVolumeReport`, for a node that has not reported before. */
 export function planFirstReport(
   view: ClusterView,
   node: NodeObject,
   report: VolumeReport,
-  restore?: { formerManagerIds: readonly NodeId[] },
+  arrival: Arrival,
 ): ReportPlan & { adopted?: AdoptedHost } {
   const { actions: own, kept } = planVolumeReport(view, node, report);
   // A restore cancels the operations of the backup.
-  const locks = new Set(restore ? [] : view.operations().flatMap(locksOf));
+  const locks = new Set(arrival.type === "restore" ? [] : view.operations().flatMap(locksOf));
   const volumes = own.flatMap((action) => (isCreation(action) ? action.object.name : []));
   const { host } = report;
-  const adoption = host && planAdoption(view, { ...host, node, volumes, locks, ...restore });
+  const adoption = host && planAdoption(view, { ...host, node, volumes, locks, arrival });
   const actions = own.map((action) => {
     if (!isCreation(action)) return action;
     const inherited = adoption?.inherited.get(action.object.name);

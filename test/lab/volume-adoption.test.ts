@@ -74,7 +74,7 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
     await expectRestoreKeepsData(lab(), identities);
   });
 
-  test("a worker that leaves and joins again gets its slot back, even if the managers missed the leave", async () => {
+  test("a worker that leaves and joins again gets its slot back, even after losing its data directory", async () => {
     await createService(h1, "cache", "cache-data", ...STATEFUL, "--constraint=node.hostname==h2");
     const identity = await identityOn(h2, "cache");
     await waitForCopy(h1, "cache-data");
@@ -82,10 +82,11 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
     await join();
     expect(await identityOn(h2, "cache")).toBe(identity);
 
-    await h2.cutOff();
-    await h2.docker("swarm", "leave");
-    await waitForCopy(h1, "cache-data", ({ Node }) => Node.State !== "ready");
-    await h2.reconnect();
+    // The leader has then lost the session, but does not consider the node down yet.
+    await h2.killAgent("SIGKILL");
+    await h2.run(["sh", "-c", "rm -r /var/lib/shoal/*"]);
+    await h2.engine("rm", "--force", ...(await h2.engine("ps", "--quiet")).split("\n"));
+    await h2.startAgent();
     await join();
     expect(await identityOn(h2, "cache")).toBe(identity);
     expect((await waitForCopy(h1, "cache-data")).Node.ID).toBe(await nodeIdOf(h2));
@@ -100,7 +101,10 @@ describeLab("adoption of volumes and slots", { hosts: 2, agents: true }, (lab) =
     await h1.startDockerd();
     await h1.engine("volume", "create", "db-1");
     expect(await h1.run(["shoal", "restore", BACKUP])).not.toContain("This host was node");
-    await waitFor("the slot to wait", async () => /h1 +down +pending/.test(await slotOf(h1, "db")));
+    await waitFor("the new node to be ready", async () =>
+      (await h1.docker("node", "ls", "--format={{.Hostname}} {{.Status}}")).includes("h1 Ready"),
+    );
+    expect(await slotOf(h1, "db")).toMatch(/^db-1 +h1 +down/m);
     const { Volumes } = await listVolumes(h1, "db-1");
     const copies = Volumes.map(({ Node, Users }) => `${Node.State === "down"} ${Users.length}`);
     expect(copies.toSorted()).toEqual(["false 0", "true 1"]);

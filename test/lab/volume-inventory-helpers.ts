@@ -13,6 +13,8 @@ while :; do sleep 1 & wait $!; done`;
 export function createService(manager: Host, name: string, volume: string, ...flags: string[]) {
   const mount = ["--mount", `type=volume,source=${volume},target=/data`];
   const common = ["--detach", "--no-resolve-image", "--restart-delay", "100ms", "--name", name];
+  // The lab has no registry, so a pull would only delay the start.
+  common.push("--label=shoal.pull=never");
   const command = [IMAGE, "sh", "-c", PROGRAM];
   return manager.docker("service", "create", ...common, ...mount, ...flags, ...command);
 }

@@ -24,7 +24,10 @@ export function adoptHost(
   },
 ): AdoptedHost | undefined {
   const { node, report, formerManagerIds, index, nowMs } = input;
-  const { actions, adopted } = planFirstReport(rows, node, report, { formerManagerIds });
+  const { actions, adopted } = planFirstReport(rows, node, report, {
+    type: "restore",
+    formerManagerIds,
+  });
   const cluster = rows.cluster();
   assert(cluster, "a restored state has a cluster object");
   if (clusterLevel(rows) < VOLUMES_LEVEL) {

@@ -425,6 +425,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     keepsNetworkOf: async (attachmentId) => reconciler.keepsNetworkOf(attachmentId),
     ensureImage: async () => undefined,
     use: async () => ({ tasks: [] }),
+    holdImages: (work) => work(reconciler.taskImages()),
     reportAll: () => toReconciler(() => reconciler.reportAll()),
     managersLost: () => toReconciler(() => reconciler.managersLost()),
     followClock: () => undefined,
