@@ -20,13 +20,13 @@ const RESPONSE_AGE_MS_MAX = 2_000;
 const STUCK_PAUSE_MS = 5 * 60_000;
 const DELETE_TIMEOUT_MS = 60_000;
 
-const names = z.array(z.string()).nullish();
+const nameList = z.array(z.string()).nullish();
 const imagesSchema = z.array(
   z.object({
     Id: z.string(),
     ParentId: z.string().default(""),
-    RepoTags: names,
-    RepoDigests: names,
+    RepoTags: nameList,
+    RepoDigests: nameList,
     Created: z.number(),
     Size: z.number(),
   }),
@@ -74,7 +74,7 @@ export function createCleaner(
       .map(({ Id, RepoTags, RepoDigests, Size }) => ({
         id: Id,
         names: [...(RepoTags ?? []), ...(RepoDigests ?? [])].filter(
-          (name) => !/^<none>/.test(name),
+          (name) => !name.startsWith("<none>"),
         ),
         sizeBytes: Size,
       }));
@@ -89,7 +89,7 @@ export function createCleaner(
     for (const [index, image] of candidates.entries()) {
       if (index >= valid.untilIndex || performance.now() > valid.untilMs) {
         const batch = candidates.slice(index, index + IMAGES_PER_REQUEST_MAX);
-        unneeded = new Set(await deps.askUnneeded(batch.map(({ sizeBytes: _, ...rest }) => rest)));
+        unneeded = new Set(await deps.askUnneeded(batch.map(({ id, names }) => ({ id, names }))));
         const untilMs = performance.now() + RESPONSE_AGE_MS_MAX;
         valid = { untilMs, untilIndex: index + batch.length };
       }

@@ -126,6 +126,6 @@ export async function firstReport(engine: Options["engine"]): Promise<VolumeRepo
   };
 }
 
-function withoutPath({ path: _, ...volume }: LocalVolume): ReportedVolume {
-  return volume;
+function withoutPath({ name, stack }: LocalVolume): ReportedVolume {
+  return stack === undefined ? { name } : { name, stack };
 }

@@ -24,7 +24,10 @@ describeLab("image cleanup", { hosts: 2, agents: true }, (lab) => {
       return (await h2.engine("ps", "--filter", `name=${name}`, "--format={{.Image}}")) === image;
     });
   const deploy = async (image: string) => {
-    const app = { image, deploy: { placement: { constraints: [ON_H2] } } };
+    const app = {
+      image,
+      deploy: { labels: ["shoal.pull=never"], placement: { constraints: [ON_H2] } },
+    };
     const file = JSON.stringify({ services: { app } });
     await h1.run(["sh", "-c", 'echo "$0" > /run/shop.yaml', file]);
     await h1.run(["shoal", "stack", "deploy", "-c", "/run/shop.yaml", "shop"]);
@@ -61,7 +64,8 @@ describeLab("image cleanup", { hosts: 2, agents: true }, (lab) => {
 
   test("removes unused images, and both kinds of rollback still work", async () => {
     const flags = ["--detach", "--no-resolve-image"];
-    await h1.docker("service", "create", ...flags, "--name=web", `--constraint=${ON_H2}`, "web:1");
+    const options = ["--name=web", `--constraint=${ON_H2}`, "--label=shoal.pull=never"];
+    await h1.docker("service", "create", ...flags, ...options, "web:1");
     await waitForImage("web", "web:1");
     for (const image of ["web:2", "web:3"]) {
       await h1.docker("service", "update", ...flags, "--image", image, "web");

@@ -52,7 +52,7 @@ test("removes nothing if the leader cannot be asked", async () => {
   let hasLeader = false;
   const askUnneeded = async () => (hasLeader ? [] : Promise.reject(new Error("no leader")));
   const { check } = setUp(85, ["a"], { askUnneeded });
-  await expect(check()).rejects.toThrow("no leader");
+  expect(await check().catch(String)).toBe("Error: no leader");
   hasLeader = true;
   expect(await check()).toEqual(["a"]);
 });
