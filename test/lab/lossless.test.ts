@@ -68,7 +68,6 @@ describeLab("change under load", { hosts: 3, agents: true }, (made) => {
     await docker(`node update --availability active ${lab.host(3).name}`);
     // Rebalancing starts each replacement first, although the service's update order is stop-first.
     await docker("service update --detach --update-order stop-first web");
-    await waitFor("the update to complete", async () => (await rebalance("--dry-run")).code === 0);
     const unconfirmed = await rebalance("");
     expect(unconfirmed).toMatchObject({ code: 1, stderr: expect.stringContaining("--yes") });
     expect(unconfirmed.stdout.match(/^web\.\d+ +h[12] +h3$/gm)?.length).toBe(3);

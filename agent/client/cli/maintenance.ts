@@ -17,6 +17,8 @@ const NAMES_MAX = 5;
 export async function retireNode(api: ApiClient, ref: string, flags: PlanFlags): Promise<void> {
   const send = (node: string, DryRun: boolean) =>
     post<RetireResponse>(api, `/shoal/v1/nodes/${encodeURIComponent(node)}/retire`, { DryRun });
+  if (ref === "")
+    throw new ClusterError("invalid-argument", "The node's name is empty: see docker node ls");
   const plan = await send(ref, true);
   show(renderRetirement(plan), flags);
   if (plan.Problems.length > 0) {
