@@ -231,6 +231,8 @@ check_host() {
   check_tool bridge iproute2
   check_tool sysctl procps
   check_tool modprobe kmod
+  if has rsync; then good rsync
+  else note "rsync not found: volumes cannot move to or from this host; install package rsync"; fi
   if ! has unshare; then bad unshare "install package util-linux"; return; fi
   [ "$(id -u)" = 0 ] || return 0
   modules="install package linux-image-$(dpkg --print-architecture 2>/dev/null || echo amd64) (Debian)"

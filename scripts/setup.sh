@@ -56,6 +56,10 @@ if [ "$scope" = tests ]; then
   need etcd-server etcd
   need etcd-client etcdctl
   need rsync rsync
+  # The reference for the volume benchmark, which starts its own sshd in the lab.
+  need openssh-server sshd
+  need openssh-client ssh-keygen
+  need attr setfattr
   need restic restic
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
   need chromium chromium
@@ -108,6 +112,10 @@ if [ ${#missing[@]} -gt 0 ]; then
   }
   apt update
   apt install -y --no-install-recommends "${missing[@]}"
+  # The package enables its service, which would open a port on this machine at the next boot.
+  if [[ " ${missing[*]} " == *" openssh-server "* ]] && command -v systemctl >/dev/null 2>&1; then
+    systemctl disable ssh.service ssh.socket >"$log" 2>&1 || echo "setup: cannot disable ssh.service" >&2
+  fi
   # Since Debian 13 the CLI is a package of its own.
   if [ "$scope" != build ] && ! command -v docker >/dev/null 2>&1; then
     apt install -y --no-install-recommends docker-cli

@@ -59,11 +59,11 @@ export async function requireUnmounted(
     name: Names[0]?.slice(1),
     isTask: Labels?.[TASK_LABEL] !== undefined,
   }));
-  const standalone = containers.find(({ isTask }) => !isTask);
-  if (standalone) {
+  if (containers.some(({ isTask }) => !isTask)) {
+    // Only administrators may see standalone containers, so the message does not name it.
     throw new ClusterError(
       "failed-precondition",
-      `the standalone container ${standalone.name} uses volume ${name}: stop that container first`,
+      `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it`,
     );
   }
   const [task] = allowsTasks ? [] : containers;

@@ -12,6 +12,8 @@ const VERSION_MIN = "3.2.3";
 /** The capabilities that a client would announce to its server. Without `i`, rsync holds all file names in memory. */
 const CAPABILITIES = "e.iLsfxCv";
 const COPY_OPTIONS = ["--delete", "--numeric-ids", "--modify-window=-1"];
+/** With `--force`, the dry run reports a directory in the place of a file as a difference instead of failing. */
+const COMPARE_OPTIONS = ["--no-implied-dirs", "--force"];
 
 /** Moves the script's stdin and stdout to descriptors 3 and 4, where REMOTE_SHELL finds them. */
 const SAVE_PIPES = "exec 3<&0 4>&1 </dev/null >&2";
@@ -81,7 +83,7 @@ export async function receiveTree(end: RsyncEnd, pass: Pass): Promise<void> {
 export async function sendChecksums(end: RsyncEnd, sinceMs: UnixMs): Promise<number> {
   const since = `@${Math.floor(sinceMs / 1_000)}`;
   const script = `${SAVE_PIPES}; since=$1; shift; find . -type f -newerct "$since" -print0 | "$@"`;
-  const options = ["-cn0", "--files-from=-", "--no-implied-dirs", `--out-format=${DIFFERS}%i`];
+  const options = ["-cn0", "--files-from=-", ...COMPARE_OPTIONS, `--out-format=${DIFFERS}%i`];
   const command = ["sh", "-c", script, "sh", since, ...CLIENT, ...options, "./", "target:."];
   const exit = await runProgram(command, end);
   checkExit(exit, { isFinal: true });
@@ -90,7 +92,7 @@ export async function sendChecksums(end: RsyncEnd, sinceMs: UnixMs): Promise<num
 }
 
 export async function receiveChecksums(end: RsyncEnd): Promise<void> {
-  const options = [`-ncR${CAPABILITIES.replace("i", "")}`, "--log-format=%i", "--no-implied-dirs"];
+  const options = [`-ncR${CAPABILITIES.replace("i", "")}`, "--log-format=%i", ...COMPARE_OPTIONS];
   const command = [...LOCK, "rsync", "--server", ...options, ".", "./"];
   checkExit(await runProgram(command, end), { isFinal: true });
 }

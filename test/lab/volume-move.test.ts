@@ -113,7 +113,7 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     const task = await lab.host(2).engine("ps", "-q");
     const move = () => refusal("volume", "move", "data", "--node", "h3");
     await lab.host(2).engine("run", "-d", "--name=own", "-v", "extra:/x", "lab:latest");
-    expect(await move()).toContain("the standalone container own uses volume extra");
+    expect(await move()).toContain("a standalone container uses volume extra");
     await lab.host(2).engine("rm", "-f", "own");
 
     const dir = "/var/lib/docker/volumes/data/_data";

@@ -18,6 +18,7 @@ import install from "../../manual/install.md" with { type: "text" };
 import jobs from "../../manual/jobs.md" with { type: "text" };
 import labels from "../../manual/labels.md" with { type: "text" };
 import metrics from "../../manual/metrics.md" with { type: "text" };
+import volumeMoves from "../../manual/volume-moves.md" with { type: "text" };
 import maintenance from "../../manual/maintenance.md" with { type: "text" };
 import migration from "../../manual/migration.md" with { type: "text" };
 import network from "../../manual/network.md" with { type: "text" };
@@ -39,6 +40,7 @@ export const PAGES: Record<Topic, string> = {
   upgrade,
   reboots,
   maintenance,
+  "volume-moves": volumeMoves,
   services,
   stacks,
   stateful,

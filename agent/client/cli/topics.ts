@@ -10,6 +10,7 @@ export const TOPICS = [
   "stateful",
   "volumes",
   "backups",
+  "volume-moves",
   "jobs",
   "network",
   "container-options",
