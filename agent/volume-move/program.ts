@@ -1,7 +1,9 @@
 /** Runs the host's programs for a move. */
 import { spawn } from "node:child_process";
 import { getPriority } from "node:os";
+import type { Readable, Writable } from "node:stream";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { freeingWriter, markFreeable } from "./chunks.ts";
 import type { Pipes } from "./protocol.ts";
 
 const STDERR_LENGTH_MAX = 16_384;
@@ -47,8 +49,8 @@ export async function runProgram(
   // The exit code reports a program that stopped reading.
   child.stdin.on("error", () => {});
   if (pipes) {
-    pipes.input.pipe(child.stdin);
-    child.stdout.pipe(pipes.output);
+    feed(child.stdin, pipes.input);
+    child.stdout.on("data", markFreeable).pipe(pipes.output);
   } else {
     child.stdin.end();
     child.stdout.on("data", (chunk: Buffer) => onOutput?.(chunk));
@@ -65,6 +67,17 @@ export async function runProgram(
   } finally {
     signal.removeEventListener("abort", onAbort);
     clearTimeout(killTimer);
-    pipes?.input.unpipe().resume();
+    child.stdin.destroy();
+    pipes?.input.resume();
   }
+}
+
+/** Like `input.pipe(stdin)`, but frees the chunks, and discards them once the program has stopped reading. */
+function feed(stdin: Writable, input: Readable): void {
+  const write = freeingWriter(stdin);
+  input.on("data", (chunk: Buffer) => {
+    if (stdin.writable && !write(chunk)) input.pause();
+  });
+  input.on("end", () => stdin.end());
+  for (const event of ["drain", "error", "close"]) stdin.on(event, () => input.resume());
 }

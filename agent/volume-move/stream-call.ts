@@ -5,14 +5,10 @@
 import type { Socket } from "node:net";
 import { PassThrough } from "node:stream";
 import { ClusterError, type ErrorBody, fromErrorBody, toErrorBody } from "../../core/errors.ts";
-import { frameStream } from "../../net/stream/frames.ts";
 import { checkShape } from "../host/shape.ts";
+import { freeingWriter, markFreeable } from "./chunks.ts";
+import { createFrameReader, frameHead, type FrameType } from "./frames.ts";
 import { type CallHandler, callSchema, type MoveCall, type Pipes } from "./protocol.ts";
-
-/** The first byte of each frame. */
-const [MESSAGE, DATA, END] = [0, 1, 2];
-const DATA_BYTES_MAX = 2 ** 18;
-const FRAME_BYTES_MAX = 2 ** 20;
 
 type Outcome = { result: unknown } | { error: ErrorBody };
 
@@ -81,42 +77,36 @@ function linkPipes(
   { input, output }: Pipes,
   handlers: { onMessage(message: unknown): void; onLost(): void },
 ) {
-  const stream = frameStream(socket, {
-    bytesMax: FRAME_BYTES_MAX,
-    onLost: handlers.onLost,
-    onFrame: (frame) => {
-      const payload = frame.subarray(1);
-      if (frame[0] === END) output.end();
-      else if (frame[0] === MESSAGE) receiveMessage(payload);
-      else if (output.writable && !output.write(payload)) socket.pause();
+  const close = () => void socket.destroy();
+  const read = createFrameReader({
+    onMessage: handlers.onMessage,
+    onEnd: () => output.end(),
+    onData: (bytes) => {
+      if (output.writable && !output.write(bytes)) socket.pause();
     },
   });
-  const receiveMessage = (payload: Uint8Array) => {
-    let message: unknown;
-    try {
-      message = JSON.parse(new TextDecoder().decode(payload));
-    } catch {
-      stream.close();
-      return handlers.onLost();
-    }
-    handlers.onMessage(message);
-  };
+  socket.on("data", (chunk: Buffer) => {
+    markFreeable(chunk);
+    if (!read(chunk)) close();
+  });
+  for (const event of ["end", "error"]) socket.on(event, close);
+  socket.on("close", handlers.onLost);
+  if (socket.destroyed) queueMicrotask(handlers.onLost);
   // A stream that has been ended emits no further `drain`.
   for (const event of ["drain", "finish"]) output.on(event, () => socket.resume());
   socket.on("drain", () => input.resume());
+  const write = freeingWriter(socket);
+  const sendFrame = (type: FrameType, payload: Uint8Array) => {
+    if (socket.destroyed) return;
+    const hasRoom = socket.write(frameHead(type, payload.length));
+    if (!(payload.length > 0 ? write(payload) : hasRoom)) input.pause();
+  };
   return {
-    close: stream.close,
-    send: (message: unknown) => {
-      stream.send(Uint8Array.of(MESSAGE), Buffer.from(JSON.stringify(message)));
-    },
+    close,
+    send: (message: unknown) => sendFrame("message", Buffer.from(JSON.stringify(message))),
     forwardInput: () => {
-      input.on("data", (chunk: Uint8Array) => {
-        for (let offset = 0; offset < chunk.length; offset += DATA_BYTES_MAX) {
-          const part = chunk.subarray(offset, offset + DATA_BYTES_MAX);
-          if (!stream.send(Uint8Array.of(DATA), part)) input.pause();
-        }
-      });
-      input.on("end", () => stream.send(Uint8Array.of(END)));
+      input.on("data", (chunk: Buffer) => sendFrame("data", chunk));
+      input.on("end", () => sendFrame("end", new Uint8Array()));
     },
   };
 }
