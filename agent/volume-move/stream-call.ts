@@ -19,19 +19,22 @@ export async function callOverStream(
   pipes: Pipes,
   signal: AbortSignal,
 ): Promise<unknown> {
-  const { promise, resolve, reject } = Promise.withResolvers<Outcome>();
+  // This promise never rejects, because the stream can also close when nothing awaits it.
+  const { promise, resolve } = Promise.withResolvers<Outcome | undefined>();
   const link = linkPipes(socket, pipes, {
     // The node is authenticated, and the caller validates the result.
     onMessage: (message) => resolve(message as Outcome),
-    onLost: () => reject(new ClusterError("unavailable", "the connection to the node was lost")),
+    onLost: () => resolve(undefined),
   });
-  const onAbort = () => reject(signal.reason);
+  const onAbort = () => resolve(undefined);
   signal.addEventListener("abort", onAbort);
   try {
     signal.throwIfAborted();
     link.send(call);
     link.forwardInput();
     const outcome = await promise;
+    signal.throwIfAborted();
+    if (!outcome) throw new ClusterError("unavailable", "the connection to the node was lost");
     if ("error" in outcome) throw fromErrorBody(outcome.error);
     return outcome.result;
   } finally {

@@ -221,7 +221,7 @@ describeLab("PostgreSQL moves", { hosts: 5, agents: true, isFullOnly: true }, (m
     await awaitHealthyCluster();
     const id = await moveUntil("final");
     await target.powerOff();
-    await expect(shoal("operation", "wait", id)).rejects.toThrow(`stays on ${source.name}`);
+    expect(await shoal("operation", "wait", id).catch(String)).toContain(`stays on ${source.name}`);
     await waitFor("PostgreSQL on the source", () => query(source, "select 1"));
     await powerOn(target);
     await expectIntact(source);

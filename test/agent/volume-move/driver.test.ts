@@ -34,7 +34,13 @@ function aMove() {
   };
   settle();
   cluster.apply([putVolume(view, both[0] ?? expect.unreachable(), "a", {})], nowMs);
-  const object = newVolumeMove(view, { id: "op", sourceId: "n1", targetId: "n2", names: ["a"], nowMs });
+  const object = newVolumeMove(view, {
+    id: "op",
+    sourceId: "n1",
+    targetId: "n2",
+    names: ["a"],
+    nowMs,
+  });
   cluster.apply([{ type: "create", table: "operation", object }], nowMs);
 
   const operation = () => view.operation("op") as MoveRun["operation"];
@@ -46,7 +52,8 @@ function aMove() {
     cancelled: new AbortController().signal,
     read: (read) => read(view),
     commit: async (build) => {
-      const { actions = [], ...set } = typeof build === "function" ? build(view, operation()) : build;
+      const { actions = [], ...set } =
+        typeof build === "function" ? build(view, operation()) : build;
       const update = { type: "update", table: "operation", id: "op", set } as const;
       expect(cluster.apply([update, ...actions], nowMs)).toBe(0);
       if (set.fenced) settle();
@@ -136,7 +143,7 @@ test("an interrupted pass is repeated with checksums", async () => {
 test("the next leader resumes at the final pass, with checksums", async () => {
   const move = aMove();
   move.onPass = (pass) => (pass === "final" ? Promise.reject(new Error("deposed")) : undefined);
-  await expect(move.drive()).rejects.toThrow("deposed");
+  expect(await move.drive().catch(String)).toContain("deposed");
   await move.drive();
   expect(move.passes).toEqual(["first", "final", "final+checksum"]);
   expect(move.writers()).toEqual(["n2"]);
@@ -173,10 +180,13 @@ test("a final pass that hangs is aborted at the deadline", async () => {
   expect(move.writers()).toEqual(["n1"]);
 });
 
-test.each(["first", "final"])("a target that is drained in the %s pass gets no task", async (at) => {
-  const move = aMove();
-  move.onPass = (pass) => pass === at && setAvailability(move.cluster, "n2", "drain", START_MS);
-  expect(await move.drive()).toContain("host-n2 cannot run db.1");
-  expect(move.passes.at(-1)).toBe(at);
-  expect(move.writers()).toEqual(["n1"]);
-});
+test.each(["first", "final"])(
+  "a target that is drained in the %s pass gets no task",
+  async (at) => {
+    const move = aMove();
+    move.onPass = (pass) => pass === at && setAvailability(move.cluster, "n2", "drain", START_MS);
+    expect(await move.drive()).toContain("host-n2 cannot run db.1");
+    expect(move.passes.at(-1)).toBe(at);
+    expect(move.writers()).toEqual(["n1"]);
+  },
+);

@@ -31,7 +31,8 @@ beforeEach(async () => {
     mkdirSync(Mountpoint);
     const engine: Engine = {
       request: async () => Response.json({ Driver: "local", Mountpoint, Options: options }),
-      getJson: async (path) => (path === "/info" ? { DockerRootDir: dir } : (containers[node] ?? [])),
+      getJson: async (path) =>
+        path === "/info" ? { DockerRootDir: dir } : (containers[node] ?? []),
       version: () => expect.unreachable(),
     };
     const handle = createNodeCalls({ engine, ensureImage: async () => {} });
@@ -76,7 +77,10 @@ async function holdLock(): Promise<() => Promise<unknown>> {
 async function awaitReceiver(isWaiting: boolean): Promise<void> {
   const inode = await sh("stat -c %i target");
   const queued = new RegExp(`-> FLOCK.*:${inode} `);
-  await waitFor("the receiver", () => queued.test(readFileSync("/proc/locks", "utf8")) === isWaiting);
+  await waitFor(
+    "the receiver",
+    () => queued.test(readFileSync("/proc/locks", "utf8")) === isWaiting,
+  );
 }
 
 test("an empty volume is copied and verified", async () => {
@@ -122,16 +126,18 @@ test("a task may use the source only in the first pass, and never the target", a
   const task = [{ Names: ["/db.1"], Labels: { "com.docker.swarm.task.id": "t" } }];
   containers = { source: task };
   await leader().copy({ isFinal: false });
-  await expect(leader().copy()).rejects.toThrow("node source: task db.1 still uses");
-  await expect(leader().verify()).rejects.toThrow("node source: task db.1 still uses");
+  expect(await leader().copy().catch(String)).toContain("node source: task db.1 still uses");
+  expect(await leader().verify().catch(String)).toContain("node source: task db.1 still uses");
   containers = { target: task };
-  await expect(leader().copy({ isFinal: false })).rejects.toThrow("node target: task db.1");
+  expect(await leader().copy({ isFinal: false }).catch(String)).toContain("node target: task db.1");
 });
 
 test("a volume with driver options, and a name that is a path, are refused", async () => {
-  await expect(leader().inspect("../info")).rejects.toThrow("invalid value for request.name");
+  expect(await leader().inspect("../info").catch(String)).toContain(
+    "invalid value for request.name",
+  );
   options = { device: "/srv", o: "bind" };
-  await expect(leader().inspect()).rejects.toThrow("has driver options");
+  expect(await leader().inspect().catch(String)).toContain("has driver options");
 });
 
 test("a new leader stops its predecessor's transfer, and later calls of that leader are refused", async () => {
@@ -142,7 +148,7 @@ test("a new leader stops its predecessor's transfer, and later calls of that lea
   expect(await old).toContain("a newer transfer has taken over");
   await release();
   await current;
-  await expect(leader(1).copy()).rejects.toThrow("former leader");
+  expect(await leader(1).copy().catch(String)).toContain("former leader");
 });
 
 test("an aborted transfer leaves no process behind, and has written nothing while the lock was held", async () => {
@@ -156,4 +162,10 @@ test("an aborted transfer leaves no process behind, and has written nothing whil
   await awaitReceiver(false);
   await release();
   expect(await sh("ls target")).toBe("");
+});
+
+test("a call that is aborted while its stream opens fails without an unhandled rejection", async () => {
+  const signal = AbortSignal.abort(new Error("cancelled"));
+  expect(await leader().copy({}, signal).catch(String)).toContain("cancelled");
+  await leader().copy();
 });

@@ -83,7 +83,11 @@ test.each<[string, World, string]>([
     { volumes: { "n1 a": user(1), "n2 a": { ...user(2), ...movedTo("h7") } } },
     "never overwrites data",
   ],
-  ["a global service", { services: { db: { mounts: ["a"], isGlobal: true } } }, "global service db"],
+  [
+    "a global service",
+    { services: { db: { mounts: ["a"], isGlobal: true } } },
+    "global service db",
+  ],
   ["a writable bind mount", { services: { db: { mounts: ["a", "/srv"] } } }, "directory /srv"],
   [
     "a name that depends on the node",
