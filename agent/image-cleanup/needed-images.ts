@@ -1,10 +1,11 @@
 /** Decides which images the cluster may still need. No I/O. */
+import { DEFAULT_RESTIC_IMAGE, readBackupPolicy } from "../../core/objects/backup-labels.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { LocalImage } from "../../net/rpc/image-schemas.ts";
 import { parseImageName } from "../images/image-name.ts";
 
-/** Returns the image references of all services, and of every spec that a rollback can restore. */
+/** Returns the image references of all services and backups, and of every spec that a rollback can restore. */
 export function neededReferences(view: ClusterView): Set<string> {
   const revisions = view.stacks().flatMap((stack) => stack.revisions);
   const specs: ServiceSpec[] = [
@@ -14,7 +15,15 @@ export function neededReferences(view: ClusterView): Set<string> {
   return new Set([
     ...specs.map(({ TaskTemplate }) => TaskTemplate.ContainerSpec.Image),
     ...revisions.flatMap(({ images }) => Object.values(images)),
+    ...specs.flatMap(backupImageOf),
+    view.cluster()?.backup?.image ?? DEFAULT_RESTIC_IMAGE,
+    DEFAULT_RESTIC_IMAGE,
   ]);
+}
+
+function backupImageOf({ Labels }: ServiceSpec): string[] {
+  const policy = readBackupPolicy(Labels);
+  return typeof policy === "object" ? [policy.image] : [];
 }
 
 /** Returns a function that reports whether one of the references may denote the image. */

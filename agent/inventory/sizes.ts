@@ -63,8 +63,10 @@ export function createSizes(measure: Measure = diskUsage): Sizes {
 }
 
 function sizeOf({ sizeBytes, pending }: Entry): Size {
-  if (sizeBytes !== undefined) return { sizeBytes };
-  return pending ? { isMeasuring: true } : {};
+  return {
+    ...(sizeBytes === undefined ? {} : { sizeBytes }),
+    ...(pending && { isMeasuring: true }),
+  };
 }
 
 async function diskUsage(path: string, timeoutMs: number): ReturnType<Measure> {

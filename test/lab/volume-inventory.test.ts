@@ -51,7 +51,7 @@ describeLab("the volume inventory", { hosts: 2, agents: true }, (lab) => {
     const copy = await waitForCopy(h1, "early", ({ SizeBytes = 0 }) => SizeBytes >= 3 * 2 ** 20);
     expect(copy).toMatchObject({ Status: "in-use", Containers: ["filler"] });
     expect(await h1.run(["shoal", "volume", "ls"])).toMatch(
-      /^early +h2 +3\.0 MiB +container filler +never +in use$/m,
+      /^early +h2 +3\.0 MiB( \(measuring\))? +container filler +never +in use$/m,
     );
     expect(await errorOf(h1, ...remove("early", "--force"))).toContain("a container uses it");
     expect(await h2.engine("ps", "--all", "--format", "{{.Names}}")).toBe("filler");

@@ -35,7 +35,7 @@ export type VolumeInfo = {
   Users: { Service: string; Slot: number; HasLeft: boolean }[];
   /** The names of some standalone containers that mount the copy. Only administrators receive them. */
   Containers?: string[];
-  /** The disk usage. Absent if the node is unreachable, or `IsMeasuring` is set. */
+  /** The disk usage. Absent if it is unknown. If `IsMeasuring` is set, it is an earlier result. */
   SizeBytes?: number;
   IsMeasuring?: true;
   LastBackup?: { Time: string; SnapshotID: string };

@@ -33,7 +33,7 @@ export async function startRemoval(context: ApiContext, request: Request): Promi
       const problem =
         useProblem(view, volume, deps.nowMs()) ??
         nodeProblem(view, volume) ??
-        (request.isForced || volume.stale ? undefined : forceProblem(view, volume));
+        (request.isForced ? undefined : forceProblem(view, volume));
       if (problem !== undefined) {
         const message = `cannot delete volume ${name} on ${hostname}: ${problem}`;
         throw new ClusterError("failed-precondition", message);
@@ -116,7 +116,15 @@ function nodeProblem(view: ClusterView, { nodeId }: Volume): string | undefined 
     : undefined;
 }
 
-function forceProblem(view: ClusterView, volume: Volume): string {
+function forceProblem(view: ClusterView, volume: Volume): string | undefined {
+  if (volume.stale) {
+    const isCurrent = ({ stale, nodeId }: Volume) => !stale && view.node(nodeId) !== undefined;
+    const isSpare =
+      volume.stale.reason === "incomplete" || view.volumesByName(volume.name).some(isCurrent);
+    return isSpare
+      ? undefined
+      : "it is stale, but no node has a current copy; add --force to delete it permanently";
+  }
   if (!view.node(volume.nodeId)) {
     return "its node was removed, and this record is the only trace of the data; add --force to delete the record";
   }

@@ -68,8 +68,8 @@ export async function removeVolume(
 }
 
 function sizeOf({ SizeBytes, IsMeasuring }: VolumeInfo): string {
-  if (SizeBytes !== undefined) return sizeText(SizeBytes);
-  return IsMeasuring ? "measuring" : "-";
+  if (SizeBytes === undefined) return IsMeasuring ? "measuring" : "-";
+  return `${sizeText(SizeBytes)}${IsMeasuring ? " (measuring)" : ""}`;
 }
 
 function usersOf({ Users, Containers = [] }: VolumeInfo): string {

@@ -319,6 +319,8 @@ const hostile: (() => Call)[] = [
     method: "DELETE",
     path: `/shoal/v1/services/${pick(["db", "plain", oddName()])}/slots/${pick(BAD_NUMBERS)}`,
   }),
+  () => ({ method: "GET", path: `/shoal/v1/volumes?${pick(["name=-", "node=x"])}${oddName()}` }),
+  () => ({ method: "DELETE", path: `/shoal/v1/volumes/${oddName()}?node=${oddName()}&force=1` }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),

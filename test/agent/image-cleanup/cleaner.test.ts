@@ -1,8 +1,10 @@
 import { expect, test } from "bun:test";
 import { type CleanerDeps, createCleaner } from "../../../agent/image-cleanup/cleaner.ts";
-import { imageMatcher } from "../../../agent/image-cleanup/needed-images.ts";
+import { imageMatcher, neededReferences } from "../../../agent/image-cleanup/needed-images.ts";
 import { createImageHold } from "../../../agent/reconciler/image-hold.ts";
+import { DEFAULT_RESTIC_IMAGE } from "../../../core/objects/backup-labels.ts";
 import { readImageCleanup } from "../../../core/objects/image-cleanup.ts";
+import { aService, aState } from "../../fixtures/cluster.ts";
 
 const SETTINGS = { highPercent: 80, lowPercent: 60, minAgeMs: 0 };
 const DIGEST = `sha256:${"a".repeat(64)}`;
@@ -99,6 +101,16 @@ test.each<[string, string[], boolean]>([
   ["sha256:0123456789abcdef", [], true],
 ])("the reference %s and an image named %j match: %p", (reference, names, expected) => {
   expect(imageMatcher([reference])({ id: "sha256:0123456789abcdef", names })).toBe(expected);
+});
+
+test("the images of backups are needed", () => {
+  const labels = {
+    "shoal.backup.repository": "/backups",
+    "shoal.backup.password-secret": "password",
+    "shoal.backup.image": "my-restic:1",
+  };
+  const { view } = aState({ services: [aService("db", { image: "db:1", labels })] });
+  expect(neededReferences(view)).toEqual(new Set(["db:1", "my-restic:1", DEFAULT_RESTIC_IMAGE]));
 });
 
 test("the labels are validated", () => {
