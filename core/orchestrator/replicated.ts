@@ -129,8 +129,9 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
     }
     missing -= 1;
     // Only a slot that has never run waits for the lower-numbered slots. A slot listed in `service.slots` has run
-    // before.
-    if (isHeld && service.slots?.[number] === undefined) continue;
+    // before, unless a user pinned it in advance.
+    const record = service.slots?.[number];
+    if (isHeld && (record === undefined || record.isNew)) continue;
     createTask(draft, { service, slot });
     isHeld ||= isInTurn;
   }

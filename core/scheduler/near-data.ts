@@ -4,6 +4,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { hasLeft, type NodeObject } from "../objects/node.ts";
 import { volumeLock } from "../objects/operation.ts";
+import { isStateful } from "../objects/stateful.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { VolumeCopy } from "../objects/volume.ts";
 import { staysOnDisconnect } from "../objects/when-silent.ts";
@@ -82,7 +83,10 @@ function temporaryObstacle(
   if (mayReturnSoon(node)) return absence;
   // These tasks also wait for their node when they are not replaced for another reason (restart.ts).
   const mustStay = shutdownPhaseOf(node) !== undefined || staysOnDisconnect(task.serviceLabels);
-  if (place.kind !== "own" || !mustStay || hasLeft(node)) return undefined;
+  // A stateful slot gets here only after it has been unpinned from that node.
+  const spec = view.service(task.serviceId)?.spec;
+  if (place.kind !== "own" || !mustStay || hasLeft(node) || (spec && isStateful(spec)))
+    return undefined;
   return `${absence}; bring it back, or drain it to move the task without its data`;
 }
 

@@ -328,6 +328,18 @@ describe("a stateful service", () => {
     expect(world.nodesOf("db")).toEqual(["n3", "n2", "n3"]);
   });
 
+  test("starts slots that were pinned in advance on their nodes, in order", () => {
+    const world = aWorld();
+    world.create(withVolume("db", PER_SLOT, { replicas: 0, labels: STATEFUL }));
+    world.setSlots("db", { 1: { nodeId: "n3", isNew: true }, 2: { nodeId: "n1", isNew: true } });
+    world.setAvailability("n3", "drain");
+    world.update("db", (spec) => ({ ...spec, Mode: { Replicated: { Replicas: 2 } } }));
+    expect(world.nodesOf("db")).toEqual([]);
+    world.setAvailability("n3", "active");
+    expect(world.service("db").slots).toEqual({ 1: { nodeId: "n3" }, 2: { nodeId: "n1" } });
+    expect(world.nodesOf("db")).toEqual(["n3", "n1"]);
+  });
+
   test("stops and starts one slot, whatever its restart policy", () => {
     const world = aWorld();
     const options = { replicas: 3, labels: STATEFUL, restart: { Condition: "none" as const } };
