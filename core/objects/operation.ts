@@ -33,9 +33,6 @@ export type Operation<Details extends OperationDetails = OperationDetails> = Obj
   isCancelled?: true;
 };
 
-/** The service label that names the operation for which a job works. The job's tasks may use the fenced copies. */
-export const OPERATION_LABEL = "shoal.operation";
-
 /** Returns the lock that gives an operation exclusive use of a volume copy. */
 export function volumeLock(copy: VolumeCopy): string {
   return `volume/${volumeId(copy)}`;

@@ -4,10 +4,8 @@
  * pending for as long as the reason lasts.
  */
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
-import { volumeId } from "../objects/volume.ts";
 import { closeDraft, openDraft, updateTask } from "../placement/plan-draft.ts";
 import { shouldRun } from "../placement/slot.ts";
-import { fencesOf, worksFor } from "../placement/volume-obstacles.ts";
 import type { Planner } from "../store/plan.ts";
 import { volumesOf, writersOf } from "../volumes/task-volumes.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
@@ -21,11 +19,9 @@ export const planSuspension: Planner = (input) => {
     else updateTask(draft, task, { desiredState: "shutdown", isSuspended: true });
   };
 
-  const fences = fencesOf(view);
-  const fenced = [...new Set(fences.values())].flatMap((operation) => operation.fenced);
-  for (const copy of [...fenced, ...view.volumes().filter(({ stale }) => stale)]) {
-    const operation = fences.get(volumeId(copy));
-    for (const task of writersOf(view, copy)) if (!worksFor(task, operation)) suspend(task);
+  const fences = view.operations().flatMap(({ state, fenced }) => (state === "running" ? fenced : []));
+  for (const copy of [...fences, ...view.volumes().filter(({ stale }) => stale)]) {
+    for (const task of writersOf(view, copy)) suspend(task);
     // A pending task that is bound to this node for the sake of its data has to be free to follow that data.
     for (const task of view.tasksByNode(copy.nodeId)) {
       const isBound = task.isPinned && !taskStateAtLeast(task.status.state, "assigned");

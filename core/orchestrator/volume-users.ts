@@ -1,14 +1,12 @@
 /** Records in each volume which slots have run on it. Unlike the task history, this record outlives the service. */
 import { localVolumeMounts } from "../objects/local-data.ts";
-import { isTaskDead, type Task } from "../objects/task.ts";
+import type { Task } from "../objects/task.ts";
 import { type Volume, volumeId, type VolumeUser, VOLUME_USERS_MAX } from "../objects/volume.ts";
-import { copyLookup, lastStarted, userKey } from "../placement/data-places.ts";
-import { isDisconnected } from "../placement/disconnected-tasks.ts";
+import { copyLookup, isLiveAndReachable, lastStarted, userKey } from "../placement/data-places.ts";
 import { shouldRun, slotKeyOf } from "../placement/slot.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
-import { OPERATION_LABEL } from "../objects/operation.ts";
 import { volumesOf } from "../volumes/task-volumes.ts";
 
 export const planVolumeUsers: Planner = ({ view }) => {
@@ -22,7 +20,7 @@ export const planVolumeUsers: Planner = ({ view }) => {
 
   for (const task of lastTasksWithVolumes(view)) {
     const { serviceName, slot, nodeId = "" } = task;
-    const isLive = shouldRun(task) && !isTaskDead(task.status.state) && !isDisconnected(view, task);
+    const isLive = shouldRun(task) && isLiveAndReachable(view, task);
     for (const { name } of volumesOf(task, view.node(nodeId))) {
       const here = view.volume(volumeId({ nodeId, name }));
       if (here?.stale) continue;
@@ -51,7 +49,6 @@ export const planVolumeUsers: Planner = ({ view }) => {
 function lastTasksWithVolumes(view: ClusterView): Task[] {
   return view.services().flatMap(({ id, spec }) => {
     if (localVolumeMounts(spec.TaskTemplate).length === 0) return [];
-    if (spec.Labels?.[OPERATION_LABEL] !== undefined) return [];
     const slots = Map.groupBy(view.tasksByService(id), slotKeyOf);
     return [...slots.values()].flatMap((tasks) => lastStarted(view, tasks) ?? []);
   });

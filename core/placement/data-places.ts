@@ -37,10 +37,16 @@ export function hasStarted({ status: { state, container } }: Task): boolean {
   return taskStateAtLeast(state, "starting") && state !== "rejected";
 }
 
+/** The last status from a node that is down or removed may be outdated, even for a stateful task. */
+export function isLiveAndReachable(view: ClusterView, { status, nodeId = "" }: Task): boolean {
+  const node = view.node(nodeId);
+  return !isTaskDead(status.state) && node !== undefined && node.status.state !== "down";
+}
+
 /** Returns the task among `tasks` that wrote to its volumes last: a live task, or else the last one to end. */
 export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const rank = (task: Task) =>
-    Number(!isTaskDead(task.status.state) && !isDisconnected(view, task)) *
+    Number(isLiveAndReachable(view, task)) *
     (1 + Number(shouldRun(task)));
   return tasks
     .filter(hasStarted)

@@ -1,7 +1,7 @@
 /** Decides whether a task may use a node's copies of its volumes. */
 import { localVolumeMounts } from "../objects/local-data.ts";
 import type { NodeObject } from "../objects/node.ts";
-import { type Operation, OPERATION_LABEL } from "../objects/operation.ts";
+import type { Operation } from "../objects/operation.ts";
 import { type Volume, volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type VolumeTask, volumesOf, writersOf } from "../volumes/task-volumes.ts";
@@ -14,18 +14,13 @@ export type VolumeObstacle = {
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
-export function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Operation> {
+function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Operation> {
   const fences = new Map<string, Operation>();
   for (const operation of view.operations()) {
     if (operation.state !== "running") continue;
     for (const copy of operation.fenced) fences.set(volumeId(copy), operation);
   }
   return fences;
-}
-
-/** Reports whether the task does the work of the operation, which exempts it from that operation's fences. */
-export function worksFor(task: VolumeTask, operation: Operation | undefined): boolean {
-  return operation !== undefined && task.serviceLabels[OPERATION_LABEL] === operation.id;
 }
 
 /** Returns a function that finds the task's obstacle on a node, or undefined if the task has no local volumes. */
@@ -39,7 +34,6 @@ export function volumeObstacles(
     for (const { name } of volumesOf(task, node)) {
       const id = volumeId({ nodeId: node.id, name });
       const [operation, volume] = [fences.get(id), view.volume(id)];
-      if (worksFor(task, operation)) continue;
       const obstacle = operation
         ? fenceObstacle(name, operation)
         : volume && (staleObstacle(volume) ?? predecessorObstacle(view, task, volume));

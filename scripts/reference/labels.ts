@@ -236,11 +236,6 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "The engine's networks",
     description: "The ID of the cluster network that the local network implements",
   },
-  "shoal.operation": {
-    scope: "internal",
-    setOn: "Jobs",
-    description: "The operation that runs the job",
-  },
   "shoal.stack.id": {
     scope: "internal",
     setOn: "Networks, secrets and configs",
