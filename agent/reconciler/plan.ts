@@ -7,6 +7,7 @@ import type { AssignedTask } from "../../core/dispatcher/assignment.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { Network } from "../../core/objects/network.ts";
 import { isTaskDead, type Task } from "../../core/objects/task.ts";
+import { localVolumeMounts } from "../../core/objects/local-data.ts";
 import { STATEFUL_LABEL } from "../../core/objects/stateful.ts";
 import { stopsAfterMs } from "../../core/objects/when-silent.ts";
 import { managedNetworkIds } from "./container-spec.ts";
@@ -81,7 +82,7 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       isStandbyTurn: task && ownJobs && isTurnOf(task, ownJobs, input.peerJobs ?? new Map()),
       heldUntilMs: task && heldAfterBoot(task, input),
     });
-    // Delay the start while another container of the same stateful slot is running. No timer is needed, because that
+    // Delay the start while another container of the same slot is running. No timer is needed, because that
     // container's exit wakes the reconciler.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
     if (step && !isHeld) plan.steps.push(step);
@@ -95,9 +96,13 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
  * Returns true if the task belongs to a stateful service and another container of the same slot is running on this
  * node. Both would write to the same volume. The managers normally wait for the old task to stop, but this node may
  * have restarted it on its own while they were unreachable.
+ *
+ * Other tasks with volumes wait only for a container that the managers no longer know, such as one from before this
+ * host joined again, because a start-first update overlaps on purpose.
  */
 function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): boolean {
-  if (task.serviceLabels[STATEFUL_LABEL] !== "true") return false;
+  const isStateful = task.serviceLabels[STATEFUL_LABEL] === "true";
+  if (!isStateful && localVolumeMounts(task.spec).length === 0) return false;
   const prefix = `${task.serviceName}.${task.slot}.`;
   return [...observed.containers.values()].some(({ taskId, name, state }) => {
     // A container whose task has an engine operation in progress may be starting right now.
@@ -106,7 +111,7 @@ function isSlotTaken(task: Task, { tasks, observed, busyTaskIds }: PlanInput): b
     const other = tasks.get(taskId);
     // The task is no longer assigned, so only the container's name identifies its slot.
     if (!other) return name.startsWith(prefix);
-    return other.serviceId === task.serviceId && other.slot === task.slot;
+    return isStateful && other.serviceId === task.serviceId && other.slot === task.slot;
   });
 }
 

@@ -19,7 +19,9 @@ export const planSuspension: Planner = (input) => {
     else updateTask(draft, task, { desiredState: "shutdown", isSuspended: true });
   };
 
-  const fences = view.operations().flatMap(({ state, fenced }) => (state === "running" ? fenced : []));
+  const fences = view
+    .operations()
+    .flatMap(({ state, fenced }) => (state === "running" ? fenced : []));
   for (const copy of [...fences, ...view.volumes().filter(({ stale }) => stale)]) {
     for (const task of writersOf(view, copy)) suspend(task);
     // A pending task that is bound to this node for the sake of its data has to be free to follow that data.

@@ -46,8 +46,7 @@ export function isLiveAndReachable(view: ClusterView, { status, nodeId = "" }: T
 /** Returns the task among `tasks` that wrote to its volumes last: a live task, or else the last one to end. */
 export function lastStarted(view: ClusterView, tasks: readonly Task[]): Task | undefined {
   const rank = (task: Task) =>
-    Number(isLiveAndReachable(view, task)) *
-    (1 + Number(shouldRun(task)));
+    Number(isLiveAndReachable(view, task)) * (1 + Number(shouldRun(task)));
   return tasks
     .filter(hasStarted)
     .sort((a, b) => rank(a) - rank(b) || a.version - b.version)

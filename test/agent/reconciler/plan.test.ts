@@ -240,6 +240,13 @@ describe("planTasks()", () => {
     expect(startsWith([next, old], { ...running, state: "exited" })).toBe(true);
     expect(startsWith([next], { ...running, name: "web.31.old" })).toBe(true);
     expect(startsWith([{ ...next, serviceLabels: {} }, old], running)).toBe(true);
+    // A plain task with a volume waits only for a container whose task is unknown.
+    const Mounts = [{ Type: "volume", Source: "data", Target: "/data" }];
+    const plain = aTask("next", { slot: 3, container: { Mounts } });
+    expect([startsWith([plain, old], running), startsWith([plain], running)]).toEqual([
+      true,
+      false,
+    ]);
   });
 
   test("after a power failure, a task starts once its dependency is serving, or after a minute", () => {
