@@ -34,6 +34,7 @@ const PERMANENT_ERRORS: readonly [pattern: RegExp, hint: string][] = [
     "the S3 server rejected the credentials",
   ],
   [/bucket name|bucket is not valid/i, "the bucket name is invalid"],
+  [/exec: .*restic: not found/, "the image does not contain restic"],
   [/x509: /, "the S3 server's certificate is not trusted"],
   [/read-only file system/i, "the file system is read-only"],
 ];

@@ -21,7 +21,9 @@ export async function importResticImage(lab: Lab, hosts: readonly Host[]): Promi
   copy(binary, "bin/restic");
   copy("/bin/busybox", "bin/busybox");
   mkdirSync(join(root, "tmp"));
-  const libraries = Bun.spawnSync(["ldd", binary]).stdout.toString().match(/\/\S+/g) ?? [];
+  // ldd omits the loader of a binary without libraries, so the shell's are added.
+  const listing = Bun.spawnSync(["ldd", binary, "/bin/sh"]).stdout.toString();
+  const libraries = listing.match(/\/\S+(?= \()/g) ?? [];
   for (const library of libraries) copy(library, library);
   for (const applet of (await run(["/bin/busybox", "--list"])).split("\n")) {
     if (applet !== "busybox") symlinkSync("busybox", join(root, "bin", applet));
