@@ -66,7 +66,8 @@ export async function driveBackup(deps: DriverDeps, run: Run): Promise<void> {
       outcome = { text: error.message, hasFailed: true };
     }
     const { text, ...failure } = outcome;
-    await run.commit((_view, { details: { current: _, ...details } }) => {
+    await run.commit((_view, operation) => {
+      const { current: _, ...details } = operation.details;
       // Failures come first, because a long list is cut off.
       const line = `${name}: ${text}`;
       const results = outcome.hasFailed ? [line, ...details.results] : [...details.results, line];

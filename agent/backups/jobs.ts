@@ -1,5 +1,6 @@
 /** Runs one restic job on this node. */
 import { z } from "zod";
+import { unreachable } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { sizeText } from "../../core/size-text.ts";
 import type {
@@ -85,6 +86,8 @@ export async function runJob(
       return prepareRestore(context, options, job);
     case "restore":
       return restore(context, options, job);
+    default:
+      return unreachable(job);
   }
 }
 

@@ -168,14 +168,18 @@ async function execute(
   let [sizeBytes, partialLine, stderr] = [0, "", ""];
   const keep = (bytes: Uint8Array) => {
     sizeBytes += bytes.length;
-    if (sizeBytes + partialLine.length <= stdoutBytesMax) return void chunks.push(bytes);
-    failed.reject(new ClusterError("docker", `restic printed more than ${stdoutBytesMax} bytes`));
+    if (sizeBytes + partialLine.length <= stdoutBytesMax) chunks.push(bytes);
+    else
+      failed.reject(new ClusterError("docker", `restic printed more than ${stdoutBytesMax} bytes`));
   };
   const command = await startCommand(socketPath, containerId, {
     args,
     hasInput: feed !== undefined,
     onStdout: (bytes) => {
-      if (!consumeLine) return keep(bytes);
+      if (!consumeLine) {
+        keep(bytes);
+        return;
+      }
       const lines = (partialLine + Buffer.from(bytes).toString()).split("\n");
       partialLine = lines.pop() ?? "";
       keep(Buffer.from(lines.map((line) => (consumeLine(line) ? "" : `${line}\n`)).join("")));

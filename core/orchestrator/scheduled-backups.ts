@@ -107,8 +107,8 @@ function planSchedule({ view, nowMs }: PlanInput, plan: Plan, schedule: Schedule
   // A timer that was set by a clock far in the future would suspend backups until then.
   if (timer?.schedule === text && timer.setAtMs <= nowMs + CLOCK_SKEW_MS_MAX) {
     if (nowMs < timer.dueAtMs) return wakeAt(timer.dueAtMs);
-    // The time comes first, because users abbreviate IDs. Its digits are reversed, so that prefixes differ.
-    const time = [...timer.dueAtMs.toString(36)].reverse().join("");
+    // Both the owner and the time are in the first 12 characters, to which the CLI abbreviates IDs.
+    const time = timer.dueAtMs.toString(36);
     const object = schedule.operation(`${id.slice(0, 4)}${time}${id.slice(4)}`.slice(0, ID_LENGTH));
     if (!object) return;
     const isRunning = view

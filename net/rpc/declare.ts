@@ -40,8 +40,8 @@ export type NoteDeclaration = {
 };
 
 /**
- * Declares a read-only request that the leader sends to many nodes over their existing connections. Only managers may
- * call it.
+ * Declares a request that the leader sends to nodes over their existing connections. It must be safe to repeat. Only
+ * managers may call it.
  */
 export type NodeQueryDeclaration = {
   params: z.ZodObject;

@@ -31,6 +31,7 @@ const PINNED = {
   "SEAL_CONTEXTS.bootstrapRequest": "ask",
   "SEAL_CONTEXTS.bootstrapResponse": "answer",
   "SEAL_CONTEXTS.caKey": "the CA's key",
+  "SEAL_CONTEXTS.backupKeys": "backup repository keys",
   "SEAL_CONTEXTS.dataKeysFile": "the keys of secrets",
   "SEAL_CONTEXTS.eventLog": "journal",
   "SEAL_CONTEXTS.lockKeys": "lock keys",

@@ -7,6 +7,7 @@ import { createJobTable } from "../../../agent/backups/job-table.ts";
 import { describeFailure } from "../../../agent/backups/restic.ts";
 import { serviceTags, tagValue } from "../../../agent/backups/snapshot-tags.ts";
 import type { JobRequest, JobResult } from "../../../net/rpc/backup-schemas.ts";
+import { reasonOf } from "../../../core/errors.ts";
 
 const REQUEST: JobRequest = {
   id: "operation/1/forget",
@@ -41,7 +42,7 @@ describe("jobs", () => {
     const deposed = new AbortController();
     const first = runJobOn(send, "n1", REQUEST, { signal: deposed.signal });
     deposed.abort(new Error("the leader changed"));
-    await expect(first).rejects.toThrow("the leader changed");
+    expect(await first.catch(reasonOf)).toContain("the leader changed");
     runs[0]?.resolve({ addedBytes: 7 });
     expect(await runJobOn(send, "n1", REQUEST)).toEqual({ addedBytes: 7 });
     expect(await runJobOn(send, "n1", REQUEST)).toEqual({ addedBytes: 7 });
@@ -52,10 +53,10 @@ describe("jobs", () => {
     const cancel = new AbortController();
     const cancelled = runJobOn(aNodeWithJobs().send, "n1", REQUEST, { cancelled: cancel.signal });
     cancel.abort(new Error("cancelled by a user"));
-    await expect(cancelled).rejects.toThrow("cancelled by a user");
-    await expect(
-      runJobOn(aNodeWithJobs().send, "n1", { ...REQUEST, timeoutMs: 10 }),
-    ).rejects.toThrow("did not finish within");
+    expect(await cancelled.catch(reasonOf)).toContain("cancelled by a user");
+    expect(
+      await runJobOn(aNodeWithJobs().send, "n1", { ...REQUEST, timeoutMs: 10 }).catch(reasonOf),
+    ).toContain("did not finish within");
     expect(await aNodeWithJobs(10).table(REQUEST)).toEqual({
       error: "the node lost contact with the leader",
     });
@@ -63,7 +64,7 @@ describe("jobs", () => {
 
   test("an unreachable node fails the job", async () => {
     const send: SendJob = async () => ({ problem: "no session" });
-    await expect(runJobOn(send, "n1", REQUEST, { unreachableMsMax: 10 })).rejects.toThrow(
+    expect(await runJobOn(send, "n1", REQUEST, { unreachableMsMax: 10 }).catch(reasonOf)).toContain(
       "unreachable: no session",
     );
   });
