@@ -161,7 +161,12 @@ describeLab("disaster recovery", { ...LAB, ...skip }, (made) => {
       ),
     ).toBe("kept");
     expect(await sh(first, "shoal volume ls shop_data")).toContain("stale (moved to");
-    expect(await first.docker("service", "logs", "shop_db")).not.toContain("initdb");
+    for (const volume of ["shop_data", "shop_files"]) {
+      expect(
+        (await sh(first, `shoal volume ls ${volume}`)).match(/^\S+ +h[456] /gm),
+        "no task has started on an empty copy",
+      ).toHaveLength(1);
+    }
     const operations = JSON.parse(await sh(first, "shoal operation ls --json")) as OperationInfo[];
     expect(operations.filter(({ State }) => State === "running")).toEqual([]);
   });
