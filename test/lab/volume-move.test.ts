@@ -1,5 +1,6 @@
 /** Moves volumes between real engines. h1 is the manager, and h2 and h3 are workers. The tests build on each other. */
 import { beforeAll, expect, test } from "bun:test";
+import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
 let lab: Lab;
@@ -154,5 +155,36 @@ describeLab("volume moves", { agents: true, tools: ["rsync", "setfattr"] }, (mad
     const id = await shoal("volume", "move", "scratch", "--node", "h2", "--detach");
     await shoal("operation", "wait", id);
     expect(await writersOf(2, "shared")).toEqual([first, "h1", "h2"]);
+  });
+
+  test("a remote deployer moves the volumes of their own stack, and no others", async () => {
+    const [h1, certs] = [lab.host(1), `${lab.dir}/api`];
+    const user = ["--client", "bob", "--role", "deployer", "--stack", "shop"];
+    await shoal("api-certs", certs, "--host", h1.address, ...user);
+    const server = `${certs}/server-${h1.address}`;
+    await h1.killAgent();
+    await h1.startAgent([
+      "--api-listen=tcp://0.0.0.0:2376",
+      `--tlscacert=${server}/ca.pem`,
+      `--tlscert=${server}/cert.pem`,
+      `--tlskey=${server}/key.pem`,
+    ]);
+    const web = { image: "lab:latest", volumes: ["files:/data"] };
+    const file = `${lab.dir}/shop.json`;
+    await Bun.write(file, JSON.stringify({ services: { web }, volumes: { files: {} } }));
+    await waitFor(
+      "all nodes",
+      async () => (await docker("node", "ls")).match(/Ready/g)?.length === 3,
+    );
+    await docker("stack", "deploy", "--resolve-image=never", "-c", file, "shop");
+    const to = (await nodeOf("shop_web")) === "h2" ? "h3" : "h2";
+    await waitFor("the report", async () => (await shoal("volume", "ls")).includes("shop_files"));
+    const env = [`DOCKER_HOST=tcp://${h1.address}:2376`, "DOCKER_TLS_VERIFY=1"];
+    const remote = ["env", ...env, `DOCKER_CERT_PATH=${certs}/client-bob`, DEFAULT_BINARY];
+    const move = (name: string) =>
+      lab.client.tryRun([...remote, "volume", "move", name, "--node", to]);
+    expect((await move("shared")).stderr).toContain("volume shared not found");
+    expect((await move("shop_files")).stdout).toContain("shop_web.1 is running again");
+    expect(await nodeOf("shop_web")).toBe(to);
   });
 });
