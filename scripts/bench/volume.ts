@@ -34,15 +34,22 @@ const CASES: Record<string, Case> = {
   files: { title: "200,000 files", mib: 64, smallFiles: 200_000, rounds: 1 },
 };
 
-/** Flags: `--case base|large|files` runs one case, and `--from-leader` makes the leader the source. */
+/** Flags: `--case base|large|files`, `--rounds N`, and `--from-leader`, which makes the leader the source. */
 export async function measureVolume(flags: readonly string[]): Promise<BenchRow[]> {
   const { values } = parseArgs({
     args: flags.filter((flag) => flag !== "--json"),
-    options: { case: { type: "string" }, "from-leader": { type: "boolean" } },
+    options: {
+      case: { type: "string" },
+      rounds: { type: "string" },
+      "from-leader": { type: "boolean" },
+    },
   });
   const cases = Object.keys(CASES).filter((name) => name === (values.case ?? name));
   if (cases.length === 0) {
     throw new Error(`Invalid --case "${values.case}": use ${Object.keys(CASES).join(", ")}`);
+  }
+  if (!/^[1-9]\d*$/.test(values.rounds ?? "1")) {
+    throw new Error(`Invalid --rounds "${values.rounds}": use a positive integer`);
   }
   const rows: BenchRow[] = [];
   // Each case gets new agents, so that an earlier case cannot hide memory growth.
@@ -53,7 +60,8 @@ export async function measureVolume(flags: readonly string[]): Promise<BenchRow[
       const [source, target] = [lab.host(values["from-leader"] ? 1 : 2), lab.host(3)];
       await formCluster(lab);
       const ssh = await startSsh(dir, { source, target }, onEnd);
-      rows.push(...(await measureCase({ lab, source, target, ssh }, each)));
+      const rounds = Number(values.rounds ?? each.rounds);
+      rows.push(...(await measureCase({ lab, source, target, ssh }, { ...each, rounds })));
     });
   }
   return rows;
