@@ -14,7 +14,7 @@ export type VolumeObstacle = {
 };
 
 /** Maps the ID of each fenced copy to the running operation that fences it. */
-function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Operation> {
+export function fencesOf(view: Pick<ClusterView, "operations">): Map<string, Operation> {
   const fences = new Map<string, Operation>();
   for (const operation of view.operations()) {
     if (operation.state !== "running") continue;
