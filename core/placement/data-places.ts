@@ -23,7 +23,7 @@ const SERVICE_ORDER: readonly PlaceKind[] = ["own", "shared", "left", "unused"];
 const JOB_ORDER: readonly PlaceKind[] = ["shared", "own", "left", "unused"];
 
 export type DataPlaces = {
-  /** Returns the usable copies of the task's volumes, best first. It omits the copies of the service's other slots. */
+  /** Returns the copies of the task's volumes, best first. It omits the copies of the service's other slots. */
   of(task: VolumeTask): Place[];
   /** Like `of`, but returns only the copies on which the slot last ran. */
   own(task: VolumeTask): Place[];
@@ -57,22 +57,28 @@ export function userKey({ serviceName, slot }: { serviceName: string; slot: numb
   return `${serviceName}/${slot}`;
 }
 
-/** The copies of one volume name that are not stale. */
-export type Copies = { all: Volume[]; byUser: Map<string, { copy: Volume; hasLeft: boolean }[]> };
+/** The copies of one volume name. `all` and `byUser` omit the stale ones. */
+export type Copies = {
+  all: Volume[];
+  incomplete: Volume[];
+  byUser: Map<string, { copy: Volume; hasLeft: boolean }[]>;
+};
 
 /** Returns a cached lookup of a volume's copies. It is valid while the view does not change. */
 export function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: string) => Copies {
   const cache = new Map<string, Copies>();
   return (name) =>
     cache.getOrInsertComputed(name, () => {
-      const all = view.volumesByName(name).filter(({ stale }) => !stale);
+      const records = view.volumesByName(name);
+      const all = records.filter(({ stale }) => !stale);
+      const incomplete = records.filter(({ stale }) => stale?.reason === "incomplete");
       const byUser: Copies["byUser"] = new Map();
       for (const copy of all) {
         for (const user of copy.users) {
           byUser.getOrInsert(userKey(user), []).push({ copy, hasLeft: user.hasLeft === true });
         }
       }
-      return { all, byUser };
+      return { all, incomplete, byUser };
     });
 }
 
@@ -140,9 +146,13 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
     const places = (copiesOf(name).byUser.get(userKey(task)) ?? []).map(
       ({ copy, hasLeft }): Place => ({ name, nodeId: copy.nodeId, kind: hasLeft ? "left" : "own" }),
     );
-    return places.some(({ kind }) => kind === "own")
-      ? places
-      : [...fromHistory(task, name), ...places];
+    if (places.some(({ kind }) => kind === "own")) return places;
+    // A restore in place leaves the slot's only copy incomplete until it succeeds. The slot has to wait for that copy.
+    const restored = copiesOf(name).incomplete.find(({ users }) =>
+      users.some((user) => !user.hasLeft && userKey(user) === userKey(task)),
+    );
+    if (restored) return [{ name, nodeId: restored.nodeId, kind: "own" }, ...places];
+    return [...fromHistory(task, name), ...places];
   };
 
   return {

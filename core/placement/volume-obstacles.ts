@@ -54,9 +54,10 @@ function fenceObstacle(name: string, { id, details }: Operation): VolumeObstacle
 function staleObstacle({ name, hostname, stale }: Volume): VolumeObstacle | undefined {
   if (!stale) return undefined;
   const why = stale.reason === "moved" ? `stale (moved to ${stale.movedTo})` : "incomplete";
+  const repeat = stale.reason === "moved" ? "" : "repeat the restore or move that wrote it, or ";
   return {
     text: `the copy of volume ${name} on ${hostname} is ${why}`,
-    fix: `delete that copy (shoal volume rm ${name} --node ${hostname})`,
+    fix: `${repeat}delete that copy (shoal volume rm ${name} --node ${hostname})`,
     isTemporary: false,
   };
 }

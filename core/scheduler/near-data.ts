@@ -67,7 +67,8 @@ function temporaryObstacle(
   const { node } = info;
   const obstacle = requirements.volumeObstacle?.(node);
   // An operation can end by moving the data, so the state of this node does not matter.
-  if (obstacle) return obstacle.isTemporary ? `${obstacle.text}; ${obstacle.fix}` : undefined;
+  const isAwaited = obstacle?.isTemporary || place.kind === "own";
+  if (obstacle) return isAwaited ? `${obstacle.text}; ${obstacle.fix}` : undefined;
   // A failover during a move would leave the task on an empty volume, next to which the moved data would be useless.
   if (isBeingMoved(view, place)) return "the volume is being moved";
   const vacated = view

@@ -375,6 +375,18 @@ describe.each<[string, ServiceOptions]>([
     expect([world.nodesOf("db"), world.nodesOf("reader")]).toEqual([["n1"], ["n1"]]);
   });
 
+  test("keeps its task waiting if a restore leaves the copy incomplete", () => {
+    const world = fenced();
+    const node = aNode({ id: "n1" });
+    world.apply(
+      putVolume(world.view, node, "data", { stale: { reason: "incomplete" } }),
+      END_FENCE,
+    );
+    expect(world.newest("db").status.err).toContain("repeat the restore");
+    world.apply(putVolume(world.view, node, "data", {}));
+    expect(world.nodesOf("db")).toEqual(["n1"]);
+  });
+
   test("ends with a handover, after which the stale copy is never used", () => {
     const world = fenced();
     const move = { sourceId: "n1", target: aNode({ id: "n3" }), names: ["data"] };
