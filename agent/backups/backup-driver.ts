@@ -4,6 +4,7 @@ import type { BackupSlot, VolumeBackupDetails } from "../../core/objects/backup.
 import { volumeLock } from "../../core/objects/operation.ts";
 import { isStateful } from "../../core/objects/stateful.ts";
 import { volumeId } from "../../core/objects/volume.ts";
+import { unavailabilityWait } from "../../core/placement/availability.ts";
 import { shouldRun } from "../../core/placement/slot.ts";
 import { sizeText } from "../../core/size-text.ts";
 import type { StoreAction } from "../../core/store/action.ts";
@@ -231,14 +232,19 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
     if (!isStateful(service.spec) || !runningTaskOf(view, serviceId, slot)) return undefined;
     return replicasWithData(view, service).find((other) => !runningTaskOf(view, serviceId, other));
   };
-  if (!run.read(downSlot)) return;
+  const limitWait = (view: ClusterView) =>
+    unavailabilityWait(view, requireService(view, serviceId), slot.slot);
+  const mayStop = (view: ClusterView) => !downSlot(view) && limitWait(view) === undefined;
+  if (run.read(mayStop)) return;
   await run.commit({ message: `Waiting for the other slots to run before stopping ${name}` });
-  await run.until((view) => !downSlot(view), Math.min(RUNNING_WAIT_MS, policy.timeoutMs));
+  await run.until(mayStop, Math.min(RUNNING_WAIT_MS, policy.timeoutMs));
   const down = run.read(downSlot);
   if (down)
     throw refusal(
       `the task was not stopped for a backup, because slot ${down.slot} is not running`,
     );
+  const wait = run.read(limitWait);
+  if (wait !== undefined) throw refusal(`the task was not stopped for a backup: timed out ${wait}`);
 }
 
 function requireUsable(view: ClusterView, slot: BackupSlot): void {

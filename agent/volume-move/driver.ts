@@ -8,6 +8,7 @@ import type { MoveDetails } from "../../core/objects/volume-move.ts";
 import { volumeId } from "../../core/objects/volume.ts";
 import { describeVolumes, usersProblem } from "../../core/operations/move-request.ts";
 import { usersOfVolumes } from "../../core/operations/move-users.ts";
+import { unavailabilityWait } from "../../core/placement/availability.ts";
 import { stopWaitMs } from "../../core/placement/slot.ts";
 import { nameOf } from "../../core/scheduler/home.ts";
 import type { StoreAction } from "../../core/store/action.ts";
@@ -89,6 +90,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
     copiedAtMs.push(atMs);
   }
   const finalPassMs = Math.max(FINAL_PASS_MS, 2 * (nowMs() - startedAtMs));
+  await awaitAvailability(run);
   const stopMs = run.read((view) => stopWaitMs(writersOn(view, run.operation.details)));
   const cutover = { copiedAtMs, deadlineMs: nowMs() + stopMs + finalPassMs };
   // After a restart, the target needs a moment to become ready. The source need not be: its tasks are awaited next.
@@ -194,6 +196,20 @@ async function finish(move: Move, cutover: Cutover, isResumed: boolean): Promise
       };
     });
   });
+}
+
+/** Waits until `shoal.max-unavailable` allows the volumes' tasks to stop. */
+async function awaitAvailability(run: MoveRun): Promise<void> {
+  const { sourceId, volumes } = run.operation.details;
+  const waitOf = (view: ClusterView) =>
+    usersOfVolumes(view, sourceId, volumes)
+      .map(({ service, slot }) => unavailabilityWait(view, service, slot))
+      .find(Boolean);
+  const wait = run.read(waitOf);
+  if (wait === undefined) return;
+  await run.commit({ message: `Cannot stop the tasks yet: ${wait}` });
+  if (await run.until((view) => waitOf(view) === undefined, RUNNING_RETRY_MS)) return;
+  throw new ClusterError("failed-precondition", `timed out ${wait}`);
 }
 
 async function awaitTarget(run: MoveRun, timeoutMs: number): Promise<void> {
