@@ -155,8 +155,9 @@ function withKnownKeys({ dataKeys, ...cluster }: Cluster, backup: Backup): Clust
 }
 
 /** A new Raft log starts at FIRST_TERM, and no driver may write to an operation that names a later term. */
-function withoutTerm({ term: _, ...operation }: Operation): Operation {
-  return operation;
+function withoutTerm(operation: Operation): Operation {
+  const { term: _term, ...rest } = operation;
+  return rest;
 }
 
 function demoted(node: NodeObject, index: RaftIndex, nowMs: UnixMs): NodeObject {
