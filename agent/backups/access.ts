@@ -10,6 +10,7 @@ import { findBackupSecret } from "../../core/backups/secrets.ts";
 import type { RepositoryAccess } from "../../net/rpc/backup-schemas.ts";
 import { openRegistryAuth, openSecret, type Vault } from "../sealing/vault.ts";
 import { isDirectoryRepository } from "../../core/objects/backup-labels.ts";
+import { decodeText } from "../stacks/text-file.ts";
 
 const REQUIRED_VARIABLES = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];
@@ -56,6 +57,19 @@ export function resticEnv(password: NamedText, credentials?: NamedText): Reposit
   return env;
 }
 
+/**
+ * Decodes a password or credentials. Replacing invalid bytes would change a password, so that plain restic could not
+ * open the repository with the same file.
+ */
+export function decodeKeys(name: string, bytes: Uint8Array): string {
+  const text = decodeText(bytes);
+  if (text !== undefined) return text;
+  throw new ClusterError(
+    "invalid-argument",
+    `${name} is not valid UTF-8 text: save it as UTF-8, or encode it with base64`,
+  );
+}
+
 /** Like `resticEnv`, for the contents of `--password-file` and `--credentials-file`. */
 export function repositoryEnv(
   repository: string,
@@ -91,7 +105,10 @@ export function serviceAccess(
       );
     }
     const { Data = "" } = openSecret(vault, secret.id, secret.spec);
-    return { name: `secret ${name}`, text: Buffer.from(Data, "base64").toString() };
+    return {
+      name: `secret ${name}`,
+      text: decodeKeys(`secret ${name}`, Buffer.from(Data, "base64")),
+    };
   };
   const env = resticEnv(
     read(passwordSecret),

@@ -4,7 +4,7 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { parseBackupSettings } from "../../../core/objects/backup-labels.ts";
 import type { SnapshotInfo } from "../../api/routes/backup-snapshots.ts";
 import type { ClusterBackupInfo } from "../../api/routes/cluster-backup.ts";
-import { repositoryEnv } from "../../backups/access.ts";
+import { decodeKeys, repositoryEnv } from "../../backups/access.ts";
 import { fetchClusterState } from "../../backups/cluster-state.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
@@ -127,7 +127,7 @@ function readKeys({ passwordFile, credentialsFile }: RepositoryFlags): {
 
 function readText(path: string): string {
   try {
-    return readFileSync(path, "utf8");
+    return decodeKeys("the file", readFileSync(path));
   } catch (cause) {
     throw new ClusterError("invalid-argument", `Cannot read ${path}: ${reasonOf(cause)}`, {
       cause,
