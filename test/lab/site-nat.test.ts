@@ -169,9 +169,13 @@ describeLab("a site behind NAT", { hosts: 4, agents: true }, (made) => {
     expect(await docker("node inspect h2 --format {{.Status.Addr}}:{{.Status.Message}}")).toBe(
       `${NAT_ADDRESS}:behind NAT; local address 10.77.0.2`,
     );
-    const doctor = await lab.host(1).tryRun([DEFAULT_BINARY, "net", "doctor"]);
-    expect(doctor.stdout).toContain("0 errors");
-    expect(doctor.stdout).toContain("h2: 10.77.0.2 is behind NAT");
+    // A node reopens its session when it notices a new address, and cannot respond to the doctor meanwhile.
+    const report = await waitFor("every node to respond", async () => {
+      const { stdout } = await lab.host(1).tryRun([DEFAULT_BINARY, "net", "doctor"]);
+      return !stdout.includes("did not respond") && stdout;
+    });
+    expect(report).toContain("0 errors");
+    expect(report).toContain("h2: 10.77.0.2 is behind NAT");
   });
 
   test("packets larger than the link's MTU get through, even without ICMP from the router", async () => {
