@@ -28,6 +28,15 @@ const NOT_RUN = new Map([
   ["docker swarm init --force-new-cluster", "test/lab/cluster.test.ts"],
   ["docker context create prod", "needs another machine: test/lab/remote-cli.test.ts"],
   ["shoal ui", "runs until it is stopped: test/lab/console.test.ts"],
+  ["docker service update --label-add shoal.max-un", "test/lab/maintenance-etcd.test.ts"],
+  ["shoal node retire", "would remove a host: test/lab/maintenance-etcd.test.ts"],
+  ["shoal rebalance", "needs unbalanced services: test/lab/maintenance-rebalance.test.ts"],
+  ["shoal volume backup", "needs a repository: test/lab/volume-backup.test.ts"],
+  ["shoal volume restore", "needs a repository: test/lab/volume-backup.test.ts"],
+  ["shoal cluster-backup", "needs an S3 server: test/lab/volume-recovery.test.ts"],
+  ["export RESTIC_REPOSITORY", "needs an S3 server: test/lab/volume-recovery.test.ts"],
+  ["shoal slots move db 1 --node h3 --with-data", "needs data: test/lab/volume-move.test.ts"],
+  ["shoal volume rm", "needs a stale copy: test/lab/volume-inventory.test.ts"],
   ["shoal restore cluster.backup", "needs a host outside any cluster: test/lab/recovery.test.ts"],
 ]);
 
