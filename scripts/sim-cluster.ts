@@ -129,7 +129,9 @@ if (values.seed !== undefined) {
   const range = parseRange(values.seeds);
   if (values.share) {
     const [step, offset] = values.share.split("/").map(Number);
-    process.stdout.write(JSON.stringify(runShare(range, step ?? 1, offset ?? 0)));
+    await Bun.write(Bun.stdout, JSON.stringify(runShare(range, step ?? 1, offset ?? 0)));
+    // Some seeds leave work pending after the simulation, which would keep this process alive.
+    process.exit(0);
   } else {
     const all = await runAll(range, Number(values.processes));
     console.log(JSON.stringify(all.totals));
