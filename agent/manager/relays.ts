@@ -22,7 +22,8 @@ import type { Manager } from "./manager.ts";
 export const DIRECT_MIN = 64;
 /**
  * When the cluster shrinks to this many nodes, new connections go directly to the leader again instead of through other
- * managers. The value is well below DIRECT_MIN, so that adding and removing a few nodes does not switch back and forth.
+ * managers. It is well below DIRECT_MIN, the size at which relaying starts, so that relaying does not turn on and
+ * off whenever a few nodes join or leave.
  */
 const RELAY_OFF_NODE_COUNT = 48;
 /** Interval between checks of the cluster size. */
