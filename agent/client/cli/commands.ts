@@ -28,18 +28,13 @@ import { addSlotCommands } from "./slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
 import { addSystemdCommands } from "./systemd.ts";
 import { TOPICS } from "./topics.ts";
-import type { FileFlags, RollbackFlags, WaitFlags } from "./stack.ts";
 import type { ApiCertificateFlags } from "./api-certs.ts";
 import type { EventFlags } from "./events.ts";
 import type { RestoreFlags } from "./restore.ts";
 import type { UiFlags } from "./ui.ts";
 import type { UpgradeFlags } from "./upgrade.ts";
 import type { WipeFlags } from "./wipe.ts";
-
-const WITH_REGISTRY_AUTH = [
-  "--with-registry-auth",
-  'Send the registry credentials from "docker login" to the nodes',
-] as const;
+import { addStackCommands } from "./stack-commands.ts";
 
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addGlobalEndpointOptions(program);
@@ -331,115 +326,6 @@ function addWipeCommand(program: Command, spawn: SpawnWorker): void {
       runLocally(command, async (socket) => {
         const { wipeHost } = await import("./wipe.ts");
         await wipeHost({ ...flags, socket }, spawn);
-      }),
-    );
-}
-
-function addStackCommands(program: Command): void {
-  const stack = program
-    .command("stack")
-    .description("Manage stacks: deploy Compose files with plans, revisions and rollback");
-  const withFiles = (command: Command) =>
-    withEndpoint(command)
-      .requiredOption("-c, --compose-file <path...>", "Compose files, or - for standard input")
-      .option(
-        "--env-file <path>",
-        "File with variables for interpolation (default: .env next to the first Compose file)",
-      )
-      .option("--no-prune", "Keep services that are no longer in the Compose files")
-      .addOption(
-        new Option("--resolve-image <when>", "When to query the registries for image digests")
-          .choices(["always", "changed", "never"])
-          .default("always"),
-      )
-      .option(...WITH_REGISTRY_AUTH);
-  const withWait = (command: Command) =>
-    command
-      .option("-d, --detach", "Do not wait for the services to converge")
-      .option("--timeout <seconds>", "Maximum time to wait for the services", "600");
-
-  withFiles(stack.command("plan").description("Show the changes that a deployment would make"))
-    .argument("[name]")
-    .option("--json", "Print JSON")
-    .action((given: string | undefined, flags: FileFlags & { json?: boolean }, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const name = takeTrailingArgument(given, flags.composeFile, "name");
-        const { planDeployment } = await import("./stack.ts");
-        await planDeployment(api, name, flags);
-      }),
-    );
-  withWait(
-    withFiles(
-      stack.command("deploy").description("Deploy or update a stack and wait for its services"),
-    ),
-  )
-    .argument("[name]")
-    .option(
-      "--token <token>",
-      'Token printed by "shoal stack plan": deploy only if the changes are still exactly those in that plan',
-    )
-    .action(
-      (
-        given: string | undefined,
-        flags: FileFlags & WaitFlags & { token?: string },
-        command: Command,
-      ) =>
-        runWithClient(command, "changes", async (api) => {
-          const name = takeTrailingArgument(given, flags.composeFile, "name");
-          const { deployStack } = await import("./stack.ts");
-          await deployStack(api, name, flags);
-        }),
-    );
-  withWait(
-    withEndpoint(stack.command("rollback")).description(
-      "Roll back a stack by redeploying an earlier revision as a new one",
-    ),
-  )
-    .argument("<name>")
-    .option(
-      "--revision <number>",
-      "Stack revision to roll back to (default: the most recent one that differs from the current revision)",
-    )
-    .option("--plan", "Show the changes without applying them")
-    .option(...WITH_REGISTRY_AUTH)
-    .action((name: string, flags: WaitFlags & RollbackFlags, command: Command) =>
-      runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
-        const { rollBackStack } = await import("./stack.ts");
-        await rollBackStack(api, name, flags);
-      }),
-    );
-  withEndpoint(stack.command("ls"))
-    .description("List stacks")
-    .action((_flags: unknown, command: Command) =>
-      runWithClient(command, "reads", async (api) => {
-        const { listStacks } = await import("./stack.ts");
-        await listStacks(api);
-      }),
-    );
-  withEndpoint(stack.command("show"))
-    .description("Show a stack's services, states and revisions")
-    .argument("<name>")
-    .option("--files", "Print the Compose files as they were deployed")
-    .option("--revision <number>", "Revision whose Compose files are printed; use with --files")
-    .option("--json", "Print JSON")
-    .action(
-      (
-        name: string,
-        flags: { json?: boolean; files?: boolean; revision?: string },
-        command: Command,
-      ) =>
-        runWithClient(command, "reads", async (api) => {
-          const { showStack } = await import("./stack.ts");
-          await showStack(api, name, flags);
-        }),
-    );
-  withEndpoint(stack.command("rm"))
-    .description("Remove a stack with its services, networks, secrets and configs")
-    .argument("<name>")
-    .action((name: string, _flags: unknown, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
-        const { removeStack } = await import("./stack.ts");
-        await removeStack(api, name);
       }),
     );
 }

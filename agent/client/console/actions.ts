@@ -2,7 +2,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { ClusterApi } from "../api-client.ts";
-import type { StackRequestBody } from "../../api/routes/stacks.ts";
+import type { StackRequestBody } from "../../api/routes/stack-request.ts";
 import type { Action, StackForm } from "./messages.ts";
 
 const name = z.string().min(1).max(256);

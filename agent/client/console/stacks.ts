@@ -1,5 +1,5 @@
 /** Converts responses of /shoal/v1/stacks for the console's pages. */
-import type { PlanResponse, StackDetails } from "../../api/routes/stacks.ts";
+import type { PlanResponse, StackDetails } from "../../api/routes/stack-responses.ts";
 import { requestOf, rollbackPath } from "./actions.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import type { DeployPlan, StackFile, StackPlan, StackRevisions, StackForm } from "./messages.ts";

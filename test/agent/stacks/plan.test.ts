@@ -1,5 +1,6 @@
 import { beforeEach, describe, expect, test } from "bun:test";
-import { planStack, type StackPlan, type StackDeployment } from "../../../agent/stacks/plan.ts";
+import { planStack, type StackPlan } from "../../../agent/stacks/plan.ts";
+import type { StackDeployment } from "../../../agent/stacks/plan-draft.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import {
   STACK_ID_LABEL,

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { renderPlan } from "../../../../agent/client/cli/stack.ts";
+import { renderPlan } from "../../../../agent/client/cli/plan-text.ts";
 
 const plan = (Fields: { Path: string; From?: unknown; To?: unknown }[]) => ({
   Name: "shop",

@@ -1,0 +1,120 @@
+/** Reads a request to plan or deploy a stack, and converts its Compose files. */
+import type { Context } from "hono";
+import { z } from "zod";
+import { ClusterError } from "../../../core/errors.ts";
+import type { StackModel } from "../../../core/objects/stack.ts";
+import type { StackDeployment } from "../../stacks/plan-draft.ts";
+import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
+import { parseBody } from "../../specs/request/body.ts";
+import type { ApiContext } from "./context.ts";
+import { parseFlag } from "../../specs/request/go-values.ts";
+
+/**
+ * The maximum number of JSON values in a stack request body. Variables and referenced files count towards it. A Compose
+ * file counts as one value, because it is sent as a string.
+ */
+const REQUEST_VALUES_MAX = 50_000;
+const RESOLVE_MODES = ["always", "changed", "never"] as const;
+export type ResolveImage = (typeof RESOLVE_MODES)[number];
+
+const requestSchema = z.strictObject({
+  Files: z
+    .array(z.strictObject({ Name: z.string(), Text: z.string() }))
+    .min(1)
+    .max(50),
+  Env: z.record(z.string(), z.string()).default({}),
+  Contents: z.record(z.string(), z.base64()).default({}),
+  Prune: z.boolean().default(true),
+  ResolveImage: z.enum(RESOLVE_MODES).default("always"),
+  Token: z.string().default(""),
+  /** X-Registry-Auth values, keyed by the registry as it appears in image names. */
+  RegistryAuth: z.record(z.string(), z.string()).default({}),
+});
+export const rollbackSchema = z.strictObject({ RegistryAuth: requestSchema.shape.RegistryAuth });
+type StackRequest = z.output<typeof requestSchema>;
+/** Body of POST /shoal/v1/stacks/{name}/rollback, which may be empty. */
+export type RollbackRequestBody = z.input<typeof rollbackSchema>;
+/** The request body of PUT /shoal/v1/stacks/{name}, and of the route that previews that deployment. */
+export type StackRequestBody = z.input<typeof requestSchema>;
+export type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "repeats"> & {
+  warnings: string[];
+  /**
+   * For a rollback, the image of each service in the revision being restored. If absent, images are resolved through
+   * their registries.
+   */
+  images?: ReadonlyMap<string, string>;
+};
+
+/**
+ * The size limit of a stack request. It is large because a request includes the contents of every referenced file, even
+ * if the cluster already stores that file.
+ */
+export const STACK_BYTES_MAX = 16 * 1024 * 1024;
+
+export const DEPLOY_REQUEST = {
+  query: {
+    prune:
+      "0: keep services that are no longer in the file. For YAML bodies; JSON bodies use Prune",
+    "resolve-image": "always, changed or never. For YAML bodies; JSON bodies use ResolveImage",
+    token:
+      "The token of a plan: fail unless the changes still match that plan. For YAML bodies; JSON bodies use Token",
+  },
+  requestBody: {
+    required: true,
+    description:
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token and RegistryAuth (by registry). Other fields are rejected",
+    content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
+  },
+};
+/** Reads a JSON request, or a raw Compose file with its options in the query string, which is convenient with curl. */
+export async function readRequest(c: Context): Promise<StackRequest> {
+  const type = c.req.header("content-type") ?? "";
+  if (/json/.test(type) || type === "") {
+    return parseBody(await c.req.text(), requestSchema, REQUEST_VALUES_MAX);
+  }
+  const prune = c.req.query("prune");
+  const Text = decodeText(new Uint8Array(await c.req.arrayBuffer()));
+  if (Text === undefined) {
+    throw new ClusterError("invalid-argument", `Cannot read the compose file: ${INVALID_ENCODING}`);
+  }
+  return parseBody(
+    JSON.stringify({
+      Files: [{ Name: "compose.yaml", Text }],
+      ...(prune === undefined ? {} : { Prune: parseFlag("prune", prune) }),
+      ResolveImage: c.req.query("resolve-image"),
+      Token: c.req.query("token"),
+    }),
+    requestSchema,
+  );
+}
+
+export async function fromFiles(
+  { deps }: ApiContext,
+  stack: string,
+  request: StackRequest,
+): Promise<DesiredStack> {
+  const files = request.Files.map(({ Name: name, Text: text }) => ({ name, text }));
+  const { model, warnings } = await deps.readCompose({
+    stack,
+    files,
+    env: request.Env,
+    contents: request.Contents,
+  });
+  const withoutData = <T extends { Data: string }>({ Data: _data, ...rest }: T) => rest;
+  const dataOf = (list: readonly { Name: string; Data: string }[]) =>
+    new Map(list.map(({ Name, Data }) => [Name, Data]));
+  const stored: StackModel = {
+    ...model,
+    networks: model.networks.map((network) => ({ ...network })),
+    secrets: model.secrets.map(withoutData),
+    configs: model.configs.map(withoutData),
+  };
+  return {
+    files,
+    model: stored,
+    data: { secrets: dataOf(model.secrets), configs: dataOf(model.configs) },
+    warnings,
+  };
+}
+
+export type Options = Pick<StackRequest, "Prune" | "ResolveImage" | "Token" | "RegistryAuth">;
