@@ -48,6 +48,8 @@ export const NOISE_TUNNEL_LEVEL = 3;
 export const STANDBY_TASKS_LEVEL = 3;
 /** From this feature level on, the store has volumes and operations, and nodes report and transfer volumes. */
 export const VOLUMES_LEVEL = 3;
+/** From this feature level on, the leader supervises stack deployments, and nodes store and share images. */
+export const DEPLOYMENTS_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -29,6 +29,21 @@ const requestSchema = z.strictObject({
   Token: z.string().default(""),
   /** X-Registry-Auth values, keyed by the registry as it appears in image names. */
   RegistryAuth: z.record(z.string(), z.string()).default({}),
+
+  /** If present, the files are read as the Compose specification says, instead of as `docker stack` reads them. */
+  Project: z.strictObject({}).optional(),
+  /** The pinned references of the images that were built for this deployment, by service key. */
+  BuiltImages: z.record(z.string(), z.string()).default({}),
+
+  /** `rollback`: if a service fails, the leader restores the last revision that converged. */
+  OnFailure: z.enum(["keep", "rollback"]).default("keep"),
+  /** How long all tasks must keep running before the deployment counts as converged. */
+  StableSeconds: z.number().min(0).max(3_600).optional(),
+  /** The deployment fails if it has not converged after this time. Time spent waiting for promotion does not count. */
+  TimeoutSeconds: z.number().positive().max(86_400).optional(),
+
+  /** Update only this many tasks of each changed service, then wait for promotion. */
+  Canary: z.int().positive().optional(),
 });
 export const rollbackSchema = z.strictObject({ RegistryAuth: requestSchema.shape.RegistryAuth });
 type StackRequest = z.output<typeof requestSchema>;

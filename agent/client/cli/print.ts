@@ -6,3 +6,7 @@ import { plainText } from "../../host/plain-text.ts";
 export function print(text: string): void {
   process.stdout.write(`${plainText(text)}\n`);
 }
+
+export function printJson(value: unknown): void {
+  process.stdout.write(`${JSON.stringify(value, null, 2)}\n`);
+}
