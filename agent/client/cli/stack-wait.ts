@@ -1,7 +1,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { StackDetails } from "../../api/routes/stack-responses.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { createProgress, type Progress } from "./progress.ts";
 import { pathOf, get } from "./stack-api.ts";
 
 const POLL_MS = 500;
@@ -24,28 +24,39 @@ export function waitSecondsOf({ timeout }: WaitFlags): number {
 
 const SETTLED = ["scheduled", "completed", "running"];
 
-/**
- * Waits for the stack's services to converge.
- * @throws {ClusterError} with code `failed-precondition` if an update failed, or `deadline` if --timeout expires.
- */
+export type FollowOptions = {
+  /** The revision from the response to the deployment. */
+  revision: number;
+  timeoutSeconds: number;
+  progress: Progress;
+};
+
 export async function waitForConvergence(
   api: ApiClient,
   name: string,
+  revision: number,
   flags: WaitFlags,
 ): Promise<void> {
   if (flags.detach === true) return;
-  const waitS = waitSecondsOf(flags);
+  const timeoutSeconds = waitSecondsOf(flags);
+  await followDeployment(api, name, { revision, timeoutSeconds, progress: createProgress() });
+}
+
+/**
+ * Shows a deployment's progress until it has converged, or until its canary is healthy and waits for promotion.
+ * @throws {ClusterError} with code `failed-precondition` if the deployment failed, or `deadline` if it timed out.
+ */
+export async function followDeployment(
+  api: ApiClient,
+  name: string,
+  { timeoutSeconds: waitS, progress: output }: FollowOptions,
+): Promise<StackDetails> {
   const deadlineMs = performance.now() + waitS * 1_000;
-  const printedLines = new Map<string, string>();
   for (;;) {
     const stack = await get<StackDetails>(api, pathOf(name));
-    for (const service of stack.Services) {
-      const line = progressLine(service);
-      if (printedLines.get(service.Name) !== line) print(line);
-      printedLines.set(service.Name, line);
-    }
+    for (const service of stack.Services) output.update(service.Name, progressLine(service));
     const { State: state } = stack;
-    if (SETTLED.includes(state)) return;
+    if (SETTLED.includes(state)) return stack;
     const unsettled = stack.Services.filter((service) => !SETTLED.includes(service.State));
     const progress = unsettled.map((service) => `  ${progressLine(service)}`).join("\n");
     if (["failed", "paused", "rolled-back", "missing"].includes(state)) {

@@ -34,7 +34,7 @@ export async function deployStack(
   const request = { ...buildRequest(flags), Token: flags.token ?? "" };
   const plan = await send<PlanResponse>(api, pathOf(name), "PUT", request);
   print(renderPlan(plan, true));
-  await waitForConvergence(api, name, flags);
+  await waitForConvergence(api, name, plan.Revision, flags);
 }
 
 export async function rollBackStack(
@@ -54,7 +54,7 @@ export async function rollBackStack(
       : {};
   const plan = await send<PlanResponse>(api, path, "POST", body);
   print(renderPlan(plan, flags.plan !== true));
-  if (flags.plan !== true) await waitForConvergence(api, name, flags);
+  if (flags.plan !== true) await waitForConvergence(api, name, plan.Revision, flags);
 }
 
 export async function listStacks(api: ApiClient): Promise<void> {
