@@ -72,12 +72,21 @@ export type Service = ObjectMeta & {
     completedAtMs?: UnixMs;
     message: string;
   };
+  /** Set while an update is limited to a few tasks. Promotion, a rollback or another update removes it. */
+  canary?: Canary;
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
   /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */
   slots?: Record<number, SlotRecord>;
   /** The position of the backup schedule, if the service has one. */
   backupTimer?: BackupTimer;
+};
+
+export type Canary = {
+  /** The number of tasks that get the new spec before the update waits for promotion. */
+  tasks: number;
+  /** Set by the orchestrator once the canary tasks have run for the update's monitor period. */
+  isWaiting?: true;
 };
 
 export type ServiceEndpoint = {
