@@ -38,7 +38,7 @@ export type Endpoint = {
 /** The paths of shoal's socket and of the Docker Engine's sockets on this host. */
 export type LocalSockets = { shoal: string; engines: readonly string[] };
 
-const LOCAL_SOCKETS: LocalSockets = {
+export const LOCAL_SOCKETS: LocalSockets = {
   shoal: DEFAULT_SOCKET,
   // The last path is where `shoal host-socket` moves the engine's socket.
   engines: [DEFAULT_ENGINE, "/var/run/docker.sock", "/run/docker-engine.sock"],
@@ -59,7 +59,7 @@ const contextSchema = goObject({
 });
 
 /** An address, the setting that it came from, and a loader for its TLS material. */
-type Selection = { address: string; selectedBy: string; loadTls(): TlsOptions };
+type Selection = { address: string; context?: string; selectedBy: string; loadTls(): TlsOptions };
 
 /**
  * Resolves the API endpoint without connecting to it. It never falls back to the local agent if the selected endpoint
@@ -87,6 +87,21 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
     if (local.engines.some(isSame)) return existsSync(local.shoal) ? localShoal : { target };
   }
   return { target, selectedBy: selection.selectedBy };
+}
+
+/**
+ * Returns the name and the address of a Docker context. Without a name, returns the endpoint that the Docker CLI would
+ * use, which has no name if DOCKER_HOST selects it. Returns undefined for the default context's own socket.
+ * @throws {ClusterError} with code `invalid-argument` if the context does not exist or cannot be read.
+ */
+export function dockerEndpoint(
+  env: Env,
+  context?: string,
+): { context?: string; address: string } | undefined {
+  const selection = select(context === undefined ? {} : { context }, env);
+  if (!selection) return undefined;
+  const address = selection.address.trim();
+  return selection.context === undefined ? { address } : { context: selection.context, address };
 }
 
 /** Returns the target as a URL for messages. */
@@ -151,6 +166,7 @@ function fromContext(name: string, env: Env): Selection {
   const dir = join(store, "tls", id, "docker");
   return {
     address: docker.Host,
+    context: name,
     selectedBy,
     loadTls: () => ({
       ...loadTls(selectedBy, dir, { needsCa: false }),
