@@ -46,6 +46,10 @@ fi
 if [ "$scope" = tests ]; then
   need shellcheck shellcheck
   need git git
+  # The terminal and the shells for the tests of progress output and completion.
+  need tmux tmux
+  need zsh zsh
+  need fish fish
   need openssl openssl
   need conntrack conntrack
   need python3-docker /usr/lib/python3/dist-packages/docker/__init__.py

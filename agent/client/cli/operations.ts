@@ -3,12 +3,11 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/size-text.ts";
 import type { OperationInfo } from "../../api/routes/operations.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
+import { createProgress } from "./progress.ts";
 import { ago, table } from "./table.ts";
 
 const POLL_MS = 200;
-/** The minimum time between two progress lines of the same step. */
-const PROGRESS_MS = 2_000;
 /** How long the cluster may be unreachable, as during an election or an agent restart, before the client gives up. */
 const UNREACHABLE_MS_MAX = 120_000;
 const SHORT_ID_LENGTH = 12;
@@ -17,10 +16,7 @@ const pathOf = (ref: string) => `/shoal/v1/operations/${encodeURIComponent(ref)}
 
 export async function listOperations(api: ApiClient, flags: { json?: boolean }): Promise<void> {
   const operations = (await api.json("/shoal/v1/operations")) as OperationInfo[];
-  if (flags.json) {
-    process.stdout.write(`${JSON.stringify(operations, undefined, 2)}\n`);
-    return;
-  }
+  if (flags.json) return printJson(operations);
   const rows = operations.map((operation) => [
     operation.ID.slice(0, SHORT_ID_LENGTH),
     operation.Title,
@@ -54,16 +50,15 @@ export async function cancelOperation(api: ApiClient, ref: string): Promise<void
 }
 
 async function waitForEnd(api: ApiClient, ref: string): Promise<OperationInfo> {
-  let shown = { message: "", status: "", atMs: 0 };
+  const progress = createProgress();
+  let step = "";
   for (;;) {
     const operation = await readOperation(api, ref);
     if (operation.State !== "running") return operation;
-    const [status, atMs] = [statusOf(operation), performance.now()];
-    const isDue = operation.Message !== shown.message || atMs - shown.atMs >= PROGRESS_MS;
-    if (isDue && status !== shown.status) {
-      print(status);
-      shown = { message: operation.Message, status, atMs };
-    }
+    // Keep each finished step on the screen.
+    if (operation.Message !== step) progress.end();
+    step = operation.Message;
+    progress.update(ref, step, bytesOf(operation));
     await Bun.sleep(POLL_MS);
   }
 }
@@ -89,8 +84,13 @@ async function readOperation(api: ApiClient, ref: string): Promise<OperationInfo
   }
 }
 
-function statusOf({ Message, Progress }: OperationInfo): string {
-  if (!Progress) return Message;
+function statusOf(operation: OperationInfo): string {
+  const bytes = bytesOf(operation);
+  return bytes === undefined ? operation.Message : `${operation.Message} ${bytes}`;
+}
+
+function bytesOf({ Progress }: OperationInfo): string | undefined {
+  if (!Progress) return undefined;
   const total = Progress.TotalBytes === undefined ? "" : ` of ${sizeText(Progress.TotalBytes)}`;
-  return `${Message} (${sizeText(Progress.DoneBytes)}${total})`;
+  return `(${sizeText(Progress.DoneBytes)}${total})`;
 }

@@ -1,5 +1,6 @@
 import { ClusterError } from "../../../core/errors.ts";
-import { plainText } from "../../host/plain-text.ts";
+import { printError } from "./print.ts";
+import { endLiveProgress } from "./progress.ts";
 
 /** Runs a command. A ClusterError becomes a message on standard error and exit code 1. */
 export async function orExit(run: () => Promise<void>): Promise<void> {
@@ -7,7 +8,9 @@ export async function orExit(run: () => Promise<void>): Promise<void> {
     await run();
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
-    process.stderr.write(`${plainText(error.message)}\n`);
+    printError(error.message);
     process.exitCode = 1;
+  } finally {
+    endLiveProgress();
   }
 }

@@ -19,10 +19,11 @@ import {
 } from "../../upgrade/binary.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Overview } from "../../specs/overview.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
+import { canRedraw, createProgress, type Progress } from "./progress.ts";
 import { table } from "./table.ts";
 
-export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean };
+export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean; json?: boolean };
 
 /**
  * How long to wait for an upgraded host to come back. It covers the new binary's health check, a rollback and a network
@@ -62,6 +63,7 @@ type UpgradeRun = {
   calls: NodeCalls;
   program: BinaryFile;
   level: number;
+  progress: Progress;
   /** True if autolock is on, so that a restarted manager waits for the unlock key. */
   isLocking: boolean;
 };
@@ -79,9 +81,11 @@ export async function upgradeCluster(api: ApiClient, flags: UpgradeFlags): Promi
   const calls = createNodeCalls(api);
   try {
     const isLocking = await isAutoLocked(api);
-    const run = { api, calls, program, level, isLocking };
+    const run = { api, calls, program, level, isLocking, progress: createProgress() };
     const hosts = await survey(run, nodes);
-    print(table(["HOST", "ROLE", "SHOAL", ""], planRows(hosts, program)));
+    const plan = planOf(hosts, program);
+    if (flags.json === true) printJson(plan);
+    else print(table(["HOST", "ROLE", "SHOAL", ""], plan.map(planRow)));
     if (flags.dryRun !== true) await upgradeAll(run, hosts);
     const skipped = hosts.filter(({ obstacle }) => obstacle !== undefined);
     if (skipped.length === 0 || flags.dryRun === true) return;
@@ -248,20 +252,42 @@ const isOnProbation = (report: BinaryReport | undefined) =>
 const isDone = ({ report }: { report?: BinaryReport }, program: BinaryFile) =>
   report?.sha256 === program.sha256 && !isOnProbation(report);
 
-function planRows(hosts: Surveyed[], program: BinaryFile): string[][] {
-  let step = 0;
-  const rowOf = (host: Surveyed, text: string) => {
-    const { name, role, isLeader, report } = host;
-    const version = report ? `${report.version} (${report.commit})` : "";
-    return [name, isLeader ? "leader" : role, version, text];
-  };
-  const pending = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
-  const steps = groupsOf(pending).flatMap((group) => {
-    step += 1;
-    return group.map((host) => rowOf(host, `upgrade in step ${step}`));
+/** A host in the plan. A host that is up to date has neither `step` nor `skipped`. */
+type PlannedHost = Host & {
+  version: string | undefined;
+  commit: string | undefined;
+  step: number | undefined;
+  skipped: string | undefined;
+};
+
+function planOf(hosts: Surveyed[], program: BinaryFile): PlannedHost[] {
+  const entryOf = ({ id, name, role, isLeader, report, obstacle }: Surveyed, step?: number) => ({
+    id,
+    name,
+    role,
+    isLeader,
+    version: report?.version,
+    commit: report?.commit,
+    step,
+    skipped: obstacle,
   });
-  const others = hosts.filter((host) => !pending.includes(host));
-  return [...steps, ...others.map((host) => rowOf(host, host.obstacle ?? "up to date"))];
+  const pending = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
+  const steps = groupsOf(pending).flatMap((group, index) =>
+    group.map((host) => entryOf(host, index + 1)),
+  );
+  return [
+    ...steps,
+    ...hosts.filter((host) => !pending.includes(host)).map((host) => entryOf(host)),
+  ];
+}
+
+function planRow({ name, role, isLeader, version, commit, step, skipped }: PlannedHost): string[] {
+  return [
+    name,
+    isLeader ? "leader" : role,
+    version === undefined ? "" : `${version} (${commit})`,
+    step === undefined ? (skipped ?? "up to date") : `upgrade in step ${step}`,
+  ];
 }
 
 async function upgradeAll(run: UpgradeRun, hosts: readonly Surveyed[]): Promise<void> {
@@ -288,25 +314,25 @@ async function upgradeAll(run: UpgradeRun, hosts: readonly Surveyed[]): Promise<
 }
 
 async function upgradeHost(run: UpgradeRun, uploader: Uploader, host: Surveyed): Promise<void> {
-  const { program, level } = run;
+  const { program, level, progress } = run;
   const { id, name, report } = host;
   if (!report) return;
   let activation: ActivateRequest | undefined;
   // Skip the upload if the host has already started this binary and is still checking its health. This happens when an
   // interrupted `shoal upgrade` is run again.
   if (!isOnProbation(report) || report.trial?.sha256 !== program.sha256) {
-    activation = { ...(await uploader.upload(id, report, createProgressPrinter(name))), level };
+    activation = { ...(await uploader.upload(id, report, showUpload(progress, host))), level };
     if (host.role === "manager") await waitForSpareQuorum(run, host);
-    print(`${name}: starting the new binary`);
+    progress.update(id, `${name}: starting the new binary`);
   }
   if (run.isLocking && host.role === "manager") {
-    print(
+    progress.log(
       `${name}: this manager will be locked after its restart, because autolock is on; run "docker swarm unlock" on it to continue the upgrade`,
     );
   }
   await activateBinary(run, host, activation);
   await waitUntilReady(run, host);
-  print(`${name}: upgraded`);
+  progress.update(id, `${name}: upgraded`);
 }
 
 /**
@@ -353,16 +379,23 @@ async function activateBinary(
   });
 }
 
-/** Returns a callback that prints a line when the upload starts and then periodically. */
-function createProgressPrinter(name: string): (received: number, total: number) => void {
+/** Returns a callback that updates the host's line when the upload starts and then periodically. */
+function showUpload(
+  progress: Progress,
+  { id, name }: Node,
+): (received: number, total: number) => void {
+  const periodMs = canRedraw(process.stdout) ? 0 : PROGRESS_MS;
   let printedAtMs: number | undefined;
   return (received, total) => {
     if (received === total) return;
     const mb = `${(total / 1e6).toFixed(1)} MB`;
     const percent = Math.floor((received / total) * 100);
-    if (printedAtMs !== undefined && performance.now() - printedAtMs < PROGRESS_MS) return;
+    if (printedAtMs !== undefined && performance.now() - printedAtMs < periodMs) return;
     const isNew = printedAtMs === undefined && received === 0;
-    print(isNew ? `${name}: uploading ${mb}` : `${name}: uploaded ${percent}% of ${mb}`);
+    progress.update(
+      id,
+      isNew ? `${name}: uploading ${mb}` : `${name}: uploaded ${percent}% of ${mb}`,
+    );
     printedAtMs = performance.now();
   };
 }
