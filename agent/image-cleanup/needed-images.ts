@@ -1,6 +1,6 @@
 /** Decides which images the cluster may still need. No I/O. */
 import { DEFAULT_RESTIC_IMAGE, readBackupPolicy } from "../../core/objects/backup-labels.ts";
-import type { ServiceSpec } from "../../core/objects/service.ts";
+import { retainedSpecsOf, type ServiceSpec } from "../../core/objects/service.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { LocalImage } from "../../net/rpc/image-schemas.ts";
 import { parseImageName } from "../images/image-name.ts";
@@ -9,7 +9,7 @@ import { parseImageName } from "../images/image-name.ts";
 export function neededReferences(view: ClusterView): Set<string> {
   const revisions = view.stacks().flatMap((stack) => stack.revisions);
   const specs: ServiceSpec[] = [
-    ...view.services().flatMap(({ spec, previousSpec }) => [spec, previousSpec ?? spec]),
+    ...view.services().flatMap(retainedSpecsOf),
     ...revisions.flatMap(({ model }) => model.services),
   ];
   return new Set([

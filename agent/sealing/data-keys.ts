@@ -113,14 +113,17 @@ function* resealCandidates(
       return { type: "update", table: "secret", id, ifVersion: version, set };
     };
   }
-  for (const { id, version, spec, previousSpec } of view.services()) {
+  for (const { id, version, spec, previousSpec, lastConverged } of view.services()) {
     yield () => {
       const next = resealedService(vault, spec);
       const previous = previousSpec && resealedService(vault, previousSpec);
-      if (!next && !previous) return undefined;
+      const target = typeof lastConverged === "object" ? lastConverged : undefined;
+      const converged = target?.spec && resealedService(vault, target.spec);
+      if (!next && !previous && !converged) return undefined;
       const set = {
         ...(next ? { spec: next } : {}),
         ...(previous ? { previousSpec: previous } : {}),
+        ...(converged ? { lastConverged: { ...target, spec: converged } } : {}),
       };
       return { type: "update", table: "service", id, ifVersion: version, set, isSameSpec: true };
     };

@@ -104,7 +104,7 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
   };
   if (!before || !current) {
     warn();
-    propose(draft, createServiceAction(newId(tools.random), spec, tools.nowMs));
+    propose(draft, createServiceAction(scratch.view, newId(tools.random), spec, tools.nowMs));
     addChange(draft, { ...change, action: "create", effect: describeStart(spec) });
     return;
   }
@@ -118,7 +118,10 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
   warn();
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.
-  propose(draft, updateAction(current, current.specVersion, spec, tools.nowMs));
+  propose(
+    draft,
+    updateAction(scratch.view, current, spec, { version: current.specVersion, nowMs: tools.nowMs }),
+  );
   addChange(draft, {
     ...change,
     action: "update",

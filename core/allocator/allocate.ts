@@ -11,9 +11,9 @@
  * An allocation failure is reported in the task's `status.err` and retried whenever the allocator runs.
  */
 import type { Network } from "../objects/network.ts";
-import type { Service, ServiceEndpoint } from "../objects/service.ts";
+import { activeSpecsOf, type Service, type ServiceEndpoint } from "../objects/service.ts";
 import { slotNameOf } from "../objects/stateful.ts";
-import type { Task, TaskNetwork, TaskSpec } from "../objects/task.ts";
+import type { Task, TaskNetwork } from "../objects/task.ts";
 import {
   closeDraft,
   openDraft,
@@ -86,7 +86,7 @@ function allocateService(
     virtualIps: [],
   };
   const isPublished = ports.some((port) => port.PublishMode === "ingress");
-  const networks = mode === "vip" ? overlaysOf(draft.view, service.spec.TaskTemplate) : [];
+  const networks = mode === "vip" ? overlaysOf(draft.view, service) : [];
   if (typeof networks === "string") return reportServiceError(draft, service, networks);
   const ingress = isPublished && mode === "vip" ? ingressOf(draft.view) : undefined;
   if (ingress && !networks.includes(ingress)) networks.push(ingress);
@@ -200,10 +200,11 @@ function attachmentsOf(
   return attachments;
 }
 
-/** Returns the spec's overlay networks without duplicates, or an error message if a network does not exist. */
-function overlaysOf(view: ClusterView, spec: TaskSpec): Network[] | string {
+/** Returns the service's overlay networks without duplicates, or an error message if a network does not exist. */
+function overlaysOf(view: ClusterView, service: Service): Network[] | string {
   const networks = new Set<Network>();
-  for (const { Target } of spec.Networks ?? []) {
+  const attachments = activeSpecsOf(service).flatMap((spec) => spec.TaskTemplate.Networks ?? []);
+  for (const { Target } of attachments) {
     const network = view.network(Target) ?? view.networkByName(Target);
     if (network === undefined) return notFoundMessage(Target);
     if (isOverlay(network)) networks.add(network);

@@ -21,7 +21,7 @@ import {
 import { readImageCleanup } from "../objects/image-cleanup.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { heartbeatPeriodOf } from "../objects/node-absence.ts";
-import type { Service } from "../objects/service.ts";
+import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, slotNameOf } from "../objects/stateful.ts";
 import { hostnamesOf } from "../objects/task-hostnames.ts";
@@ -286,9 +286,13 @@ function serviceItem(service: Service): AssignmentItem | undefined {
     });
   }
   const aliases: ServiceEntry["aliases"] = [];
-  for (const attachment of spec.TaskTemplate.Networks ?? spec.Networks ?? []) {
-    if (!attachment.Aliases?.length) continue;
-    aliases.push({ networkId: attachment.Target, names: attachment.Aliases });
+  for (const { TaskTemplate, Networks } of activeSpecsOf(service)) {
+    for (const { Target: networkId, Aliases } of TaskTemplate.Networks ?? Networks ?? []) {
+      if (!Aliases?.length) continue;
+      const known = aliases.find((entry) => entry.networkId === networkId);
+      if (known) known.names = [...new Set([...known.names, ...Aliases])];
+      else aliases.push({ networkId, names: Aliases });
+    }
   }
   const stack = spec.Labels?.[STACK_LABEL];
   return {

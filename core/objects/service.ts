@@ -53,6 +53,18 @@ export type UpdateState =
   | "rollback_paused"
   | "rollback_completed";
 
+export type UpdateStatus = {
+  state: UpdateState;
+  startedAtMs: UnixMs;
+  completedAtMs?: UnixMs;
+  message: string;
+  /**
+   * The `specVersion` with which the update started, if the service has been scaled or labelled since. Tasks of this
+   * and all later versions belong to the update.
+   */
+  firstSpecVersion?: RaftIndex;
+};
+
 export type Service = ObjectMeta & {
   spec: ServiceSpec;
   /**
@@ -66,13 +78,13 @@ export type Service = ObjectMeta & {
    * The service's allocated ports and virtual IPs. Absent until the allocator has processed the current `specVersion`.
    */
   endpoint?: ServiceEndpoint;
-  updateStatus?: {
-    state: UpdateState;
-    startedAtMs: UnixMs;
-    completedAtMs?: UnixMs;
-    message: string;
-  };
-  /** Set while an update is limited to a few tasks. Promotion, a rollback or another update removes it. */
+  updateStatus?: UpdateStatus;
+  /**
+   * The last version that converged, to which a failed update rolls back. It is present only until `spec` has converged
+   * (orchestrator/convergence.ts), and is "none" if no version has. Its `spec` is omitted if it equals `previousSpec`.
+   */
+  lastConverged?: { specVersion: RaftIndex; spec?: ServiceSpec } | "none";
+  /** Set while an update is limited to a few tasks. The other tasks keep the spec of `lastConverged`. */
   canary?: Canary;
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
@@ -143,4 +155,38 @@ export function replicasOf(spec: ServiceSpec): number | undefined {
 /** Reports whether an update or rollback is in progress and not paused. */
 export function isUpdateActive({ updateStatus }: Service): boolean {
   return updateStatus?.state === "updating" || updateStatus?.state === "rollback_started";
+}
+
+/** Reports whether an update or rollback is in progress or paused. */
+export function isUpdateUnfinished({ updateStatus }: Service): boolean {
+  const state = updateStatus?.state;
+  return state !== undefined && state !== "completed" && state !== "rollback_completed";
+}
+
+/** Returns the last version that converged, or undefined if that is the current version or there is none. */
+export function convergedVersionOf({
+  lastConverged,
+  previousSpec,
+}: Service): { spec: ServiceSpec; specVersion: RaftIndex } | undefined {
+  if (typeof lastConverged !== "object") return undefined;
+  const spec = lastConverged.spec ?? previousSpec;
+  return spec && { spec, specVersion: lastConverged.specVersion };
+}
+
+/** Returns the spec to which a failed update rolls back automatically, if there is one. */
+export function rollbackSpecOf(service: Service): ServiceSpec | undefined {
+  if (service.lastConverged === undefined) return service.previousSpec;
+  return convergedVersionOf(service)?.spec;
+}
+
+/** Returns the current spec, and every spec that an automatic or manual rollback can restore. */
+export function retainedSpecsOf(service: Service): ServiceSpec[] {
+  const specs = [service.spec, service.previousSpec, convergedVersionOf(service)?.spec];
+  return [...new Set(specs)].filter((spec) => spec !== undefined);
+}
+
+/** Returns the specs from which tasks are created: the current spec and, during a canary, the last converged one. */
+export function activeSpecsOf(service: Service): ServiceSpec[] {
+  const stable = service.canary && convergedVersionOf(service);
+  return stable ? [service.spec, stable.spec] : [service.spec];
 }

@@ -1,6 +1,18 @@
-/** Canary updates, which replace a few tasks of a service and then wait for promotion. */
-import type { Service } from "../objects/service.ts";
+/**
+ * Canary updates, which replace a few tasks of a service and then wait for promotion.
+ *
+ * A slot is either a *canary*, which the rolling update covers, or *stable*. The orchestrator treats a stable slot as if
+ * the service still had its last converged spec, so restarts, drains and scaling create tasks with that spec. No list of
+ * slots is stored: a slot is a canary if its newest task is newer than the converged version.
+ */
+import { STACK_LABEL } from "../objects/stack.ts";
+import { convergedVersionOf, type Service } from "../objects/service.ts";
+import { isStateful } from "../objects/stateful.ts";
+import type { Task } from "../objects/task.ts";
+import { shouldRun, type Slot } from "../placement/slot.ts";
+import { hasSamePorts, isSameSpec, isSameTemplate, isTaskDirty } from "../placement/task-dirty.ts";
 import type { ClusterView } from "../store/view.ts";
+import { rollbackObstacle } from "./rollback-obstacle.ts";
 
 /**
  * Reports whether the service's canary tasks have been updated and the update waits for promotion. The update's state
@@ -8,4 +20,73 @@ import type { ClusterView } from "../store/view.ts";
  */
 export function isCanaryWaiting(_view: ClusterView, { canary, updateStatus }: Service): boolean {
   return canary?.isWaiting === true && updateStatus?.state === "updating";
+}
+
+/** Returns the status message of an update that waits for promotion. */
+export function canaryMessage({ spec }: Service): string {
+  const stack = spec.Labels?.[STACK_LABEL] ?? "STACK";
+  return `canary is waiting for promotion: run "shoal stack promote ${stack}" to update the other tasks, or "shoal stack rollback ${stack}" to undo it`;
+}
+
+/** Returns the service as its stable slots run it, or undefined if it has no canary. */
+export function stableServiceOf(service: Service): Service | undefined {
+  const version = service.canary && convergedVersionOf(service);
+  return version && { ...service, ...version };
+}
+
+/** Returns the reason why the service cannot run its two versions side by side, if there is one. */
+export function canaryProblem(view: ClusterView, service: Service): string | undefined {
+  const stable = stableServiceOf(service)?.spec;
+  if (!stable) return undefined;
+  const { spec } = service;
+  if (!hasSamePorts(stable, spec)) return "it changes the published ports, which all tasks share";
+  if (isStateful(stable) !== isStateful(spec)) return "it changes whether the service is stateful";
+  const constraints = [stable, spec].map(({ TaskTemplate }) => TaskTemplate.Placement?.Constraints);
+  if (spec.Mode.Global && !isSameSpec(constraints[0], constraints[1])) {
+    return "it changes the constraints of a global service";
+  }
+  return rollbackObstacle(view, service, stable);
+}
+
+/** Reports whether the task runs a newer version than the stable slots. */
+export function isCanaryTask(stable: Service, task: Task): boolean {
+  return (
+    task.specVersion > stable.specVersion && !isSameTemplate(task.spec, stable.spec.TaskTemplate)
+  );
+}
+
+/** Reports whether the slot's newest task is a canary. */
+export function isCanarySlot(stable: Service, { tasks }: Slot): boolean {
+  const last = tasks.at(-1);
+  return last !== undefined && isCanaryTask(stable, last);
+}
+
+/**
+ * Chooses the canaries among `slots`, and sets `stable` on all others.
+ * @param absent the slots of a global service on nodes that are down or paused. Their canaries count, because they may
+ * still be running.
+ */
+export function markStableSlots(
+  view: ClusterView,
+  service: Service,
+  slots: readonly Slot[],
+  absent: readonly Slot[] = [],
+): void {
+  const stable = stableServiceOf(service);
+  if (!stable || !service.canary) return;
+  const isLiveCanary = (slot: Slot) => isCanarySlot(stable, slot) && slot.tasks.some(shouldRun);
+  const isCandidate = ({ tasks }: Slot) =>
+    service.updateStatus?.state === "updating" &&
+    tasks.some((task) => shouldRun(task) && isTaskDirty(view, service, task));
+  const others = slots.filter((slot) => !isLiveCanary(slot));
+  const free =
+    service.canary.tasks - (slots.length - others.length) - absent.filter(isLiveCanary).length;
+  const inOrder = isStateful(service.spec) ? others.toReversed() : others;
+  const chosen = new Set(
+    [
+      ...inOrder.filter((slot) => isCanarySlot(stable, slot)),
+      ...inOrder.filter((slot) => !isCanarySlot(stable, slot) && isCandidate(slot)),
+    ].slice(0, Math.max(0, free)),
+  );
+  for (const slot of others) if (!chosen.has(slot)) slot.stable = stable;
 }

@@ -61,11 +61,12 @@ export function noMoves(): Moves {
  */
 export function planMoves(draft: PlanDraft, service: Service, slots: readonly Slot[]): Moves {
   const moves = noMoves();
-  const policy = service.spec.TaskTemplate.RestartPolicy;
+  const stableSlots = new Set(slots.flatMap((slot) => (slot.stable ? slot.number : [])));
   const isPaused = service.updateStatus?.state.endsWith("paused") ?? false;
   const waiting: { slot: Slot; leaving: Task[]; isRetry: boolean }[] = [];
   /** Reports whether an update is replacing the task, or is about to. */
-  const isOutdated = (task: Task) => !isPaused && isTaskDirty(draft.view, service, task);
+  const isOutdated = (task: Task) =>
+    !isPaused && !stableSlots.has(task.slot) && isTaskDirty(draft.view, service, task);
   let isUpdateStuck: boolean | undefined;
   const isUpdates = (task: Task) => {
     if (!isOutdated(task)) return false;
@@ -86,9 +87,11 @@ export function planMoves(draft: PlanDraft, service: Service, slots: readonly Sl
     // Ignore a replacement task that is itself dead or on a lost or drained node, because it will be replaced too.
     const newest = wanted.findLast((task) => lossOf(draft.view, task) === undefined);
     if (leaving.length === 0 || newest?.status.state === "running") continue;
+    const desired = slot.stable ?? service;
+    const policy = desired.spec.TaskTemplate.RestartPolicy;
     const hasSuccessor = leaving.some((task) => mayRestart(policy, task, slot.tasks));
     if (newest === undefined && !hasSuccessor) continue;
-    if (newest === undefined && hasExhaustedRestarts(service, slot, leaving)) {
+    if (newest === undefined && hasExhaustedRestarts(desired, slot, leaving)) {
       for (const task of leaving) moves.staying.add(task.id);
       continue;
     }

@@ -13,6 +13,8 @@ import type { Service } from "../objects/service.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
+import { markStableSlots } from "./canary.ts";
+import { planConvergence } from "./convergence.ts";
 import { planSlotRestart } from "./restart.ts";
 import { createTask, shouldRun, releaseHeldTasks, type Slot, slotsOf } from "../placement/slot.ts";
 import { planUpdate } from "./update.ts";
@@ -29,6 +31,7 @@ function planService(draft: PlanDraft, service: Service): void {
   const slots = slotsOf(draft.view.tasksByService(service.id));
   const byNode = new Map(slots.map((slot) => [slot.key, slot]));
   const open: Slot[] = [];
+  const closed: Slot[] = [];
   for (const node of draft.view.nodes()) {
     const fit = nodeFit(service, node);
     const slot = byNode.get(node.id) ?? {
@@ -40,6 +43,7 @@ function planService(draft: PlanDraft, service: Service): void {
     };
     byNode.delete(node.id);
     if (fit === "open") open.push(slot);
+    if (fit === "closed") closed.push(slot);
     if (fit !== "barred") continue;
     for (const task of slot.tasks) {
       if (shouldRun(task)) updateTask(draft, task, { desiredState: "shutdown" });
@@ -49,11 +53,14 @@ function planService(draft: PlanDraft, service: Service): void {
     for (const task of slot.tasks) updateTask(draft, task, { desiredState: "remove" });
   }
 
+  markStableSlots(draft.view, service, open, closed);
   const touched = new Set<string>();
   for (const slot of open) {
-    if (slot.tasks.length === 0) createTask(draft, { service, slot });
-    else if (planSlotRestart(draft, service, slot)) touched.add(slot.key);
+    const desired = slot.stable ?? service;
+    if (slot.tasks.length === 0) createTask(draft, { service: desired, slot });
+    else if (planSlotRestart(draft, desired, slot)) touched.add(slot.key);
   }
   planUpdate(draft, service, open, { touched });
   for (const slot of open) releaseHeldTasks(draft, slot);
+  planConvergence(draft, service, open);
 }

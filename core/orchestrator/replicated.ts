@@ -20,6 +20,8 @@ import { isOrdered, isStateful } from "../objects/stateful.ts";
 import { isTaskAlive, isTaskDead, type Task } from "../objects/task.ts";
 import type { ClusterView } from "../store/view.ts";
 import type { Planner } from "../store/plan.ts";
+import { isCanarySlot, markStableSlots, stableServiceOf } from "./canary.ts";
+import { planConvergence } from "./convergence.ts";
 import { noMoves, planMoves } from "./drain.ts";
 import { holdTasks } from "./held-tasks.ts";
 import { planRelocations } from "./relocation.ts";
@@ -58,7 +60,8 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   planPinnedNodes(draft, service, slots);
   const hasHomes = isStateful(service.spec);
   const occupied = slots.filter((slot) => slot.tasks.length > 0);
-  const inOrder = hasHomes || occupied.length <= replicas ? occupied : inKeepOrder(draft, occupied);
+  const inOrder =
+    hasHomes || occupied.length <= replicas ? occupied : inKeepOrder(draft, service, occupied);
   const kept = inOrder.slice(0, replicas);
   if (kept.length < occupied.length) {
     const keptKeys = new Set(kept.map((slot) => slot.key));
@@ -68,6 +71,7 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
     }
     kept.sort((a, b) => a.number - b.number);
   }
+  markStableSlots(draft.view, service, kept);
   const touched = new Set<string>();
   const isLimited = maxUnavailableOf(service.spec.Labels) !== undefined;
   const restless =
@@ -78,13 +82,14 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   planRelocations(draft, restless, moves);
   holdTasks(draft, service, kept, moves);
   for (const slot of restless) {
-    if (planSlotRestart(draft, service, slot, moves)) touched.add(slot.key);
+    if (planSlotRestart(draft, slot.stable ?? service, slot, moves)) touched.add(slot.key);
   }
   // An update in progress needs to see all slots to decide whether it is complete.
   const isUpdating = isUpdateActive(service);
   planUpdate(draft, service, isUpdating ? kept : restless, { touched, moves });
   for (const slot of restless) releaseHeldTasks(draft, slot);
   fill(draft, service, slots, replicas);
+  planConvergence(draft, service, kept);
   pruneSlotRecords(draft, service);
 }
 
@@ -132,7 +137,7 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
     // before, unless a user pinned it in advance.
     const record = service.slots?.[number];
     if (isHeld && (record === undefined || record.isNew)) continue;
-    createTask(draft, { service, slot });
+    createTask(draft, { service: stableServiceOf(service) ?? service, slot });
     isHeld ||= isInTurn;
   }
 }
@@ -143,12 +148,14 @@ function isServing(draft: PlanDraft, slot: Slot): boolean {
   );
 }
 
-/** Sorts slots for scaling down, with the ones to keep first. */
-function inKeepOrder(draft: PlanDraft, slots: readonly Slot[]): Slot[] {
+/** Sorts slots for scaling down, with the ones to keep first. Canaries are kept even if they are failing. */
+function inKeepOrder(draft: PlanDraft, service: Service, slots: readonly Slot[]): Slot[] {
+  const stable = stableServiceOf(service);
   const countByNode = new Map<string, number>();
   const rated = slots.map((slot) => {
     const task = bestTask(draft, slot);
-    const serving = task === undefined ? 2 : isTaskAlive(task) ? 0 : 1;
+    const isCanary = stable !== undefined && isCanarySlot(stable, slot);
+    const serving = isCanary ? -1 : task === undefined ? 2 : isTaskAlive(task) ? 0 : 1;
     return { slot, serving, nodeId: task?.nodeId ?? "", nthOnNode: 0 };
   });
   rated.sort((a, b) => a.serving - b.serving || a.slot.number - b.slot.number);

@@ -2,9 +2,21 @@
  * Checks whether a rollback is still possible. A network, secret or config that the previous spec used may have been
  * removed, and another service may have taken one of its ports.
  */
-import type { Service, ServiceSpec } from "../objects/service.ts";
+import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
+import { hasSameTasks } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
+
+/** Returns the reason why a failed update cannot be rolled back automatically, if there is one. */
+export function automaticRollbackObstacle(view: ClusterView, service: Service): string | undefined {
+  if (service.lastConverged === "none") return "no earlier version has converged";
+  const spec = rollbackSpecOf(service);
+  if (!spec) return undefined;
+  if (service.lastConverged && hasSameTasks(spec, service.spec)) {
+    return "this is the last version that converged";
+  }
+  return rollbackObstacle(view, service, spec);
+}
 
 /**
  * Returns the reason why the store would reject the service with this spec, or undefined if it would accept it. Without

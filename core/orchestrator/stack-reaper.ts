@@ -7,6 +7,7 @@
  * Only objects labelled with the stack's ID are removed. Objects created by a user or by `docker stack deploy` are
  * never removed.
  */
+import { rollbackSpecOf } from "../objects/service.ts";
 import { STACK_ID_LABEL, type Stack } from "../objects/stack.ts";
 import type { Planner } from "../store/plan.ts";
 import { referencesOf } from "../store/claims.ts";
@@ -55,10 +56,13 @@ function usedKeys(view: ClusterView): Set<string> {
   };
   for (const service of view.services()) {
     add(referencesOf("service", service));
-    // An unfinished update may still roll back automatically to the previous spec.
+    // An unfinished update may still be rolled back by a user. Until the spec has converged, this update or the next
+    // one may roll back automatically.
     const { previousSpec, updateStatus } = service;
     const isOver = updateStatus?.state === "completed";
     if (previousSpec && !isOver) add(referencesOf("service", { ...service, spec: previousSpec }));
+    const spec = service.lastConverged && rollbackSpecOf(service);
+    if (spec) add(referencesOf("service", { ...service, spec }));
   }
   for (const task of view.tasks()) {
     if (view.service(task.serviceId)) add(referencesOf("task", task));

@@ -16,9 +16,10 @@
  * 4. Each slot is attempted once. Later failures are handled by the restart policy.
  * 5. An update that makes no progress until the progress deadline fails (`planDeadline`).
  * 6. No serving task is stopped while the availability limit is reached (update-wait.ts), unless its slot has another.
+ * 7. A canary update covers only its canary slots (canary.ts), and waits for promotion instead of completing.
  *
- * It relies on the API to clear `updateStatus` when the spec changes and to set `rollback_started` for a manual
- * rollback, and on the reaper to keep three tasks per slot during an update.
+ * It relies on the API to clear `updateStatus` when the tasks' spec changes (spec-change.ts) and to set
+ * `rollback_started` for a manual rollback, and on the reaper to keep three tasks per slot during an update.
  *
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
@@ -29,6 +30,7 @@ import type { NodeObject } from "../objects/node.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import {
   isUpdateActive,
+  rollbackSpecOf,
   type Service,
   type UpdateConfig,
   type UpdateState,
@@ -42,6 +44,7 @@ import {
   slotObstacle,
   takeSlot,
 } from "../placement/availability.ts";
+import { canaryMessage, isCanaryWaiting } from "./canary.ts";
 import type { Moves } from "./drain.ts";
 import {
   waitDeadline,
@@ -65,7 +68,7 @@ import {
 } from "../placement/slot.ts";
 import { isBlockedByPredecessor } from "../scheduler/blocked-by-predecessor.ts";
 import { isPreparedFor, stopIfSuperseded, servingUntilPrepared } from "./prepared-update.ts";
-import { rollbackObstacle } from "./rollback-obstacle.ts";
+import { automaticRollbackObstacle } from "./rollback-obstacle.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isOutdated, isTaskDirty } from "../placement/task-dirty.ts";
@@ -106,11 +109,12 @@ export function planUpdate(
   const service = withPastStart(draft, given);
   const config = settingsOf(service);
   const availability = updateAvailability(draft, service, slots, config.parallelism);
-  const progress = slots.map((slot) => {
-    const item = classify(draft, service, slot, moves);
+  const progress = slots.flatMap((slot) => {
+    const item = classify(draft, slot.stable ?? service, slot, moves);
     // stopDuplicates returns true if it stopped a new task that could not be scheduled. The slot then still needs its
     // update, so classify it again.
     const hasNoPlace = stopDuplicates(draft, item, config.order, availability);
+    if (slot.stable) return [];
     const left = hasNoPlace ? classify(draft, service, slot, moves) : item;
     left.isPart ||= isInterrupted(left);
     return left;
@@ -131,7 +135,8 @@ export function planUpdate(
       touched.has(slot.key) && attemptedAtMs === undefined && hasOutdated;
     if (!progress.some(isJustMade) && planCompletion(draft, service, progress, config)) return;
   }
-  if (planWait(draft, service, config)) return;
+  const isHolding = isCanaryWaiting(draft.view, service);
+  if (!isHolding && planWait(draft, service, config)) return;
   if ((isActive || isBegun) && config.order === "start-first")
     fallBackToStopFirst(draft, service, progress, availability);
   // A slot that is moving off a drained node counts towards the parallelism limit only until its replacement task is
@@ -144,7 +149,7 @@ export function planUpdate(
     (item) => isInProgress(draft, item, config, touched) || isMoving(item),
   );
   const round: Round = { draft, service, config, progress, busy: new Set(busy), availability };
-  if (isActive && planDeadline(round)) return;
+  if (isActive && !isHolding && planDeadline(round)) return;
   for (const { slot } of startSlots(round, waiting)) touched.add(slot.key);
   showWait(draft, service, availabilityWait(round));
 }
@@ -227,7 +232,7 @@ function withPastStart(draft: PlanDraft, service: Service): Service {
 }
 
 /**
- * Reports whether the slot's rolling update was interrupted. This happens when another change, such as scaling, clears
+ * Reports whether the slot's rolling update was interrupted. This happens when another change clears
  * `updateStatus`. The slot is left with an outdated task and a new task that has not run yet. The update must resume,
  * or the slot could keep both tasks forever.
  */
@@ -341,6 +346,12 @@ function settingsOf(service: Service): Settings {
   };
 }
 
+/** Reports whether the task was created since the current update started. */
+function isOfUpdate({ specVersion, updateStatus }: Service, task: Task): boolean {
+  const first = updateStatus?.firstSpecVersion ?? specVersion;
+  return task.specVersion >= first && task.specVersion <= specVersion;
+}
+
 function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves): Progress {
   const isDirty = (task: Task) => isTaskDirty(draft.view, service, task);
   const wanted = activeTasksIn(draft, slot);
@@ -350,7 +361,7 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   // duplicate of its replacement. If it has no replacement yet, it stays in `clean`.
   const successors = others.filter((task) => !moves?.staying.has(task.id));
   const clean = successors.length > 0 ? successors : others;
-  const current = slot.tasks.filter((task) => task.specVersion === service.specVersion);
+  const current = slot.tasks.filter((task) => isOfUpdate(service, task));
   // Collect the tasks with the new spec that have run or exited. Leave out tasks that a manager stopped, as long as an
   // outdated task still serves the slot.
   const attempts = current.filter(
@@ -372,9 +383,9 @@ function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves)
   const isTakenBack =
     attempts.length === 0 &&
     clean.some((task) => !current.includes(task) && task.status.state === "running");
-  const isPart =
-    isWaiting ||
-    (current.length > 0 && !isTakenBack && (attempts.some(exitedOnItsOwn) || hasOutdated));
+  // A canary can wait for so long that the slot's outdated tasks are pruned from its history.
+  const wasUpdated = attempts.some(exitedOnItsOwn) || hasOutdated || service.canary !== undefined;
+  const isPart = isWaiting || (current.length > 0 && !isTakenBack && wasUpdated);
   return {
     slot,
     clean,
@@ -492,7 +503,7 @@ function recordRunning(draft: PlanDraft, service: Service, progress: readonly Pr
     if (!item.isPart) continue;
     for (const task of item.clean) {
       if (draft.stoppedIds.has(task.id)) continue;
-      const isNew = task.specVersion === service.specVersion && task.runningAtMs === undefined;
+      const isNew = isOfUpdate(service, task) && task.runningAtMs === undefined;
       if (isNew && task.desiredState === "running" && task.status.state === "running") {
         updateTask(draft, task, { runningAtMs: task.status.atMs });
       }
@@ -619,27 +630,27 @@ function isNodeUnknown(view: ClusterView, task: Task): boolean {
 
 /** Pauses or rolls back a failed update, according to its failure action. A failed rollback is always paused. */
 function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause: string): void {
-  const { previousSpec } = service;
-  const isToGoBack = config.failureAction === "rollback" && previousSpec !== undefined;
-  const obstacle = isToGoBack ? rollbackObstacle(draft.view, service, previousSpec) : undefined;
+  const isToGoBack = config.failureAction === "rollback";
+  const target = isToGoBack ? rollbackSpecOf(service) : undefined;
+  const obstacle = isToGoBack ? automaticRollbackObstacle(draft.view, service) : undefined;
   if (service.updateStatus?.state === "rollback_started") {
     setStatus(draft, service, "rollback_paused", `rollback paused ${cause}`);
   } else if (obstacle !== undefined) {
     const message = `update paused ${cause}; it cannot be rolled back: ${obstacle}`;
     setStatus(draft, service, "paused", message);
-  } else if (isToGoBack) {
+  } else if (target) {
     updateService(
       draft,
       service,
       {
-        spec: previousSpec,
+        spec: target,
         updateStatus: {
           state: "rollback_started",
           startedAtMs: draft.nowMs,
           message: `update rolled back ${cause}`,
         },
       },
-      ["previousSpec", "previousSpecVersion"],
+      ["previousSpec", "previousSpecVersion", "lastConverged", "canary"],
     );
   } else {
     setStatus(draft, service, "paused", `update paused ${cause}`);
@@ -647,8 +658,8 @@ function failUpdate(draft: PlanDraft, service: Service, config: Settings, cause:
 }
 
 /**
- * Marks the update as completed once every slot has been attempted and its monitor period is over. Returns true if the
- * update was completed.
+ * Marks the update as completed once every slot has been attempted and its monitor period is over. A canary update
+ * starts to wait for promotion instead. Returns true if nothing is left to do.
  */
 function planCompletion(
   draft: PlanDraft,
@@ -667,7 +678,17 @@ function planCompletion(
     wakeAt(draft, endMs);
     return false;
   }
-  const isRollback = service.updateStatus?.state === "rollback_started";
+  const { canary, updateStatus } = service;
+  if (canary && updateStatus) {
+    const message = canaryMessage(service);
+    if (canary.isWaiting && updateStatus.message === message) return true;
+    updateService(draft, service, {
+      canary: { ...canary, isWaiting: true },
+      updateStatus: { ...updateStatus, message },
+    });
+    return true;
+  }
+  const isRollback = updateStatus?.state === "rollback_started";
   setStatus(
     draft,
     service,
@@ -681,10 +702,12 @@ function setStatus(draft: PlanDraft, service: Service, state: UpdateState, messa
   const hasEnded = state === "completed" || state === "rollback_completed";
   const startedAtMs =
     state === "updating" ? draft.nowMs : (service.updateStatus?.startedAtMs ?? draft.nowMs);
+  const { firstSpecVersion } = service.updateStatus ?? {};
   updateService(draft, service, {
     updateStatus: {
       state,
       startedAtMs,
+      ...(hasEnded || firstSpecVersion === undefined ? {} : { firstSpecVersion }),
       ...(hasEnded ? { completedAtMs: draft.nowMs } : {}),
       message,
     },

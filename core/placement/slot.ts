@@ -56,6 +56,8 @@ export type Slot = {
   removedTasks: Task[];
   /** Present for stateful services. It holds the ID of the node to which the slot is pinned, if any (stateful.ts). */
   stateful?: { pinnedNodeId?: NodeId };
+  /** Present if a canary update leaves the slot alone: the service with the spec that the slot keeps. */
+  stable?: Service;
 };
 
 /** Orders tasks by creation time. Tasks created at the same time are ordered by ID. */

@@ -132,6 +132,8 @@ export function hasStarted(task: Task): boolean {
 }
 
 function isBeingUpdated(view: ClusterView, service: Service): boolean {
+  // A canary can wait indefinitely, and its dependents have canaries of their own to start.
+  if (service.canary?.isWaiting) return false;
   if (isUpdateActive(service)) return true;
   const state = service.updateStatus?.state;
   // A paused update needs a user's attention, and does not block dependent services.

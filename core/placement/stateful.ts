@@ -17,7 +17,12 @@
 import type { NetworkId, NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
-import { replicasOf, type Service } from "../objects/service.ts";
+import {
+  isUpdateUnfinished,
+  replicasOf,
+  retainedSpecsOf,
+  type Service,
+} from "../objects/service.ts";
 import {
   isStateful,
   replaceAfterMs,
@@ -148,10 +153,10 @@ export function planPinnedNodes(draft: PlanDraft, service: Service, slots: reado
  */
 export function pruneSlotRecords(draft: PlanDraft, service: Service): void {
   const planned = plannedService(draft, service);
-  const { spec, previousSpec, slots } = planned;
+  const { spec, slots } = planned;
   if (!slots) return;
   if (!isStateful(spec)) {
-    const mayRollBack = previousSpec && isStateful(previousSpec) && isUpdateUnfinished(planned);
+    const mayRollBack = isUpdateUnfinished(planned) && retainedSpecsOf(planned).some(isStateful);
     if (!mayRollBack) updateService(draft, service, {}, ["slots"]);
     return;
   }
@@ -224,8 +229,7 @@ function withoutUnusedNetworks(view: ClusterView, service: Service): Record<numb
 /** Returns the networks that the service or its tasks use, plus any networks that a rollback would restore. */
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   const networkIds = new Set<NetworkId>();
-  const specs = [service.spec];
-  if (service.previousSpec && isUpdateUnfinished(service)) specs.push(service.previousSpec);
+  const specs = isUpdateUnfinished(service) ? retainedSpecsOf(service) : [service.spec];
   for (const { TaskTemplate, EndpointSpec } of specs) {
     for (const { Target } of TaskTemplate.Networks ?? []) {
       const network = view.network(Target) ?? view.networkByName(Target);
@@ -239,12 +243,6 @@ function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
     for (const { networkId } of task.networks ?? []) networkIds.add(networkId);
   }
   return networkIds;
-}
-
-/** Reports whether an update is unfinished, and so may still be rolled back automatically or by a user. */
-function isUpdateUnfinished({ updateStatus }: Service): boolean {
-  const state = updateStatus?.state;
-  return state !== undefined && state !== "completed" && state !== "rollback_completed";
 }
 
 function isUsableNode(view: ClusterView, nodeId: NodeId | undefined): boolean {

@@ -1,4 +1,4 @@
-import type { PortConfig, Service } from "../objects/service.ts";
+import type { PortConfig, Service, ServiceSpec } from "../objects/service.ts";
 import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objects/task.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
@@ -36,6 +36,29 @@ export function isOutdated(service: Service, task: Task): boolean {
   const desired = comparable(service.spec.TaskTemplate, isPulled);
   if (!isSameSpec(comparable(task.spec, isPulled), desired)) return true;
   return task.ports !== undefined && !hasPorts(task.ports, service.spec.EndpointSpec?.Ports ?? []);
+}
+
+/** Reports whether changing a service's spec from `a` to `b` leaves its tasks as they are, as scaling does. */
+export function hasSameTasks(a: ServiceSpec, b: ServiceSpec): boolean {
+  return isSameTemplate(a.TaskTemplate, b.TaskTemplate) && hasSamePorts(a, b);
+}
+
+/** Compares task templates, ignoring the defaults that clients write back. */
+export function isSameTemplate(a: TaskSpec, b: TaskSpec): boolean {
+  return (
+    isSameSpec(comparable(a, false), comparable(b, false)) && isSameSpec(a.Placement, b.Placement)
+  );
+}
+
+/** Compares the published ports of two specs, ignoring their order and explicit defaults. */
+export function hasSamePorts(a: ServiceSpec, b: ServiceSpec): boolean {
+  const portsOf = ({ EndpointSpec }: ServiceSpec) =>
+    (EndpointSpec?.Ports ?? [])
+      .map(({ TargetPort, PublishedPort = 0, Protocol = "tcp", PublishMode = "ingress" }) =>
+        [TargetPort, PublishedPort, Protocol, PublishMode].join("/"),
+      )
+      .sort();
+  return isSameSpec(portsOf(a), portsOf(b));
 }
 
 function comparable(spec: TaskSpec, isPulled: boolean): Record<string, unknown> {

@@ -9,6 +9,7 @@
  * Cost: O(groups × nodes) filter checks and O(tasks × log nodes) comparisons. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
+import { convergedVersionOf } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
 import { dataNotice } from "../placement/data-notice.ts";
@@ -58,7 +59,14 @@ export const planSchedule: Planner = (input) => {
       waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
     }
     const isStopped = service && isSlotStopped(service, task.slot);
-    const wait = isStopped ? explainStoppedSlot(task) : waits.get(task.serviceId);
+    // A task that keeps the old spec during a canary does not need the dependencies of the new spec.
+    const isStable =
+      service?.canary && task.specVersion === convergedVersionOf(service)?.specVersion;
+    const wait = isStopped
+      ? explainStoppedSlot(task)
+      : isStable
+        ? undefined
+        : waits.get(task.serviceId);
     if (wait !== undefined) {
       markUnschedulable(draft, task, wait);
       continue;

@@ -8,7 +8,7 @@
  */
 import { unreachable } from "../assert.ts";
 import type { NetworkId } from "../ids.ts";
-import type { Service, ServiceSpec } from "../objects/service.ts";
+import { activeSpecsOf, type Service, type ServiceSpec } from "../objects/service.ts";
 import { isTaskDead, TASK_STATE_ORDER, type Task, type TaskSpec } from "../objects/task.ts";
 import type { TableName, Tables } from "./action.ts";
 import type { ObjectKey } from "./rows.ts";
@@ -128,13 +128,14 @@ export function referencesOf<T extends TableName>(table: T, object: Tables[T]): 
   const row = { table, object } as { [N in TableName]: { table: N; object: Tables[N] } }[TableName];
   if (row.table === "service") {
     const service = row.object;
-    const networks = new Set(networkIdsOf(service.spec));
+    const specs = activeSpecsOf(service);
+    const networks = new Set(specs.flatMap(networkIdsOf));
     for (const vip of service.endpoint?.virtualIps ?? []) networks.add(vip.networkId);
-    return [
-      ...[...networks].map((id) => `network/${id}`),
-      ...secretIdsOf(service.spec.TaskTemplate).map((id) => `secret/${id}`),
-      ...configIdsOf(service.spec.TaskTemplate).map((id) => `config/${id}`),
-    ];
+    const data = specs.flatMap(({ TaskTemplate }) => [
+      ...secretIdsOf(TaskTemplate).map((id) => `secret/${id}`),
+      ...configIdsOf(TaskTemplate).map((id) => `config/${id}`),
+    ]);
+    return [...[...networks].map((id) => `network/${id}`), ...new Set(data)];
   }
   if (row.table === "attachment") return [`network/${row.object.networkId}`];
   // A task that is shutting down does not block the removal of its network, because `stack rm` removes both at once (as

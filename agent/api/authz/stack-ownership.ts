@@ -7,7 +7,7 @@
  * because it has another stack's prefix.
  */
 import type { Labels } from "../../../core/objects/object-meta.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { retainedSpecsOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { dependenciesOf } from "../../../core/objects/start-order.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
@@ -184,7 +184,7 @@ function literalPrefixOf(name: string): string {
 function foreignVolumes({ view, stacks }: Scope): string[] {
   const isForeign = (labels?: Labels) => !isInStackScope(labels?.[STACK_LABEL], stacks);
   const specs = [
-    ...view.services().flatMap(({ spec, previousSpec }) => [spec, previousSpec ?? spec]),
+    ...view.services().flatMap(retainedSpecsOf),
     ...view.stacks().flatMap(({ revisions }) => revisions.flatMap(({ model }) => model.services)),
   ];
   return [

@@ -6,7 +6,11 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { backupHostPrivilege } from "../../../core/objects/backup-labels.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
-import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import {
+  convergedVersionOf,
+  type Service,
+  type ServiceSpec,
+} from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
 import type { StoreAction, TableName } from "../../../core/store/action.ts";
@@ -57,6 +61,8 @@ type Step = {
   after: ClusterObject | undefined;
   /** The existing service and its new spec. Present only if this change creates or updates a service. */
   service?: { before?: Service; spec: ServiceSpec };
+  /** The earlier spec that the orchestrator may give to tasks as a result of this change, in a rollback or a canary. */
+  fallback?: ServiceSpec | undefined;
   /** True if the change only stops or starts slots, which is comparable to scaling. */
   isSlotStop?: boolean;
 };
@@ -82,33 +88,45 @@ export function authorizeActions(
     };
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
-    // For a rollback, check only the settings that differ from the current spec, which has already been authorized.
-    const currentSpec = kind === "rollback" ? service?.before?.spec : undefined;
-    const specToCheck = kind === "scale" ? undefined : service?.spec;
-    const problem =
-      scope &&
-      (ownerProblem(scope, step) ??
-        (specToCheck && foreignUseProblem(scope, specToCheck, currentSpec)));
-    if (problem !== undefined) {
+    const requireScope = (problem: string | undefined, detail = "") => {
+      if (problem === undefined) return;
       throw new ClusterError(
         "forbidden",
-        scopeDeniedMessage(caller, `cannot ${type} ${table} ${name}: ${problem}`),
+        scopeDeniedMessage(caller, `cannot ${type} ${table} ${name}${detail}: ${problem}`),
       );
-    }
-    const hostPrivilege =
-      specToCheck &&
-      findHostPrivilege(
-        view,
-        currentSpec
-          ? addedSettings(currentSpec.TaskTemplate, specToCheck.TaskTemplate)
-          : specToCheck.TaskTemplate,
+    };
+    const checkSpec = (spec: ServiceSpec, current: ServiceSpec | undefined, detail = "") => {
+      requireScope(scope && foreignUseProblem(scope, spec, current), detail);
+      const hostPrivilege = addedHostPrivilege(view, spec, current);
+      if (hostPrivilege) requireRole("all", `${detail} with host access (${hostPrivilege})`);
+    };
+    requireScope(scope && ownerProblem(scope, step));
+    if (!service || kind === "scale") continue;
+    // For a rollback, check only the settings that differ from the current spec, which has already been authorized.
+    checkSpec(service.spec, kind === "rollback" ? service.before?.spec : undefined);
+    // Otherwise a deliberately failing update would restore access that an admin has removed.
+    if (step.fallback && kind === "change") {
+      checkSpec(
+        step.fallback,
+        service.before?.spec,
+        " so that it can fall back to an earlier version",
       );
-    if (hostPrivilege) requireRole("all", ` with host access (${hostPrivilege})`);
-    const directory = backupHostPrivilege(specToCheck?.Labels);
-    if (directory && directory !== backupHostPrivilege(currentSpec?.Labels)) {
-      requireRole("all", ` with host access (${directory})`);
     }
   }
+}
+
+/** Returns the host access that `spec` has and `current` lacks, if any. */
+function addedHostPrivilege(
+  view: ClusterView,
+  { TaskTemplate, Labels }: ServiceSpec,
+  current: ServiceSpec | undefined,
+): string | undefined {
+  const added = current ? addedSettings(current.TaskTemplate, TaskTemplate) : TaskTemplate;
+  const directory = backupHostPrivilege(Labels);
+  return (
+    findHostPrivilege(view, added) ??
+    (directory === backupHostPrivilege(current?.Labels) ? undefined : directory)
+  );
 }
 
 function stepOf(view: ClusterView, action: StoreAction): Step {
@@ -136,7 +154,14 @@ function stepOf(view: ClusterView, action: StoreAction): Step {
   const existing = action.table === "service" ? view.service(id) : undefined;
   if (action.table !== "service" || !existing) return { ...step, after };
   const service = { before: existing, spec: action.set.spec ?? existing.spec };
-  return { ...step, after, service, isSlotStop: onlyStopsSlots(existing, action.set) };
+  const mayFallBack =
+    action.set.canary !== undefined ||
+    (action.set.lastConverged !== undefined &&
+      service.spec.UpdateConfig?.FailureAction === "rollback");
+  const fallback = mayFallBack
+    ? convergedVersionOf({ ...existing, ...action.set })?.spec
+    : undefined;
+  return { ...step, after, service, fallback, isSlotStop: onlyStopsSlots(existing, action.set) };
 }
 
 function onlyStopsSlots(before: Service, { slots, ...others }: Partial<Service>): boolean {

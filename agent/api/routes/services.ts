@@ -4,9 +4,8 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { nextRunAfter, SCHEDULE_LABEL } from "../../../core/objects/job-schedule.ts";
-import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
 import { serviceStatus } from "../../../core/placement/service-status.ts";
-import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { keepShoalFields, resolveContainerOptions } from "../../specs/options/container-options.ts";
 import { readBody } from "../../specs/request/body.ts";
@@ -28,11 +27,11 @@ import { renderService } from "../../specs/render/render.ts";
 import {
   createServiceAction,
   keptAuth,
-  nextRun,
+  rollbackAction,
   rejectImmutableChanges,
   sameAuth,
   sealedAuth,
-  checkServiceVersion,
+  canaryWarnings,
   updateAction,
   withAuth,
 } from "../../specs/validate/service-change.ts";
@@ -40,7 +39,6 @@ import { type ParsedServiceSpec, serviceSpecSchema } from "../../specs/request/s
 import {
   normaliseServiceSpec,
   resolveNetworks,
-  validateRollback,
   validateServiceSpec,
 } from "../../specs/validate/validate.ts";
 import { droppedFieldWarnings, specWarnings } from "../../specs/validate/spec-warnings.ts";
@@ -81,7 +79,9 @@ export const SERVICE_ROUTES = [
       const { deps } = context;
       const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
       const auth = sealedAuth(deps.vault, registryAuth(c));
-      const resolved = await readSpec(context, requestedSpec, (view, spec) => {
+      const id = newId(deps.random);
+      const nowMs = deps.nowMs();
+      const { resolved, action } = await readSpec(context, requestedSpec, (view, spec) => {
         const name = spec.Name || freshName(view, context);
         const namedSpec = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
         validateServiceSpec(view, namedSpec);
@@ -92,11 +92,9 @@ export const SERVICE_ROUTES = [
           );
         }
         warnings.push(...specWarnings(view, namedSpec));
-        return namedSpec;
+        return { resolved: namedSpec, action: createServiceAction(view, id, namedSpec, nowMs) };
       });
-      const id = newId(deps.random);
-      const nowMs = deps.nowMs();
-      await propose(context, [createServiceAction(id, resolved, nowMs)]);
+      await propose(context, [action]);
       const firstMs = nextRunAfter(resolved, nowMs);
       if (firstMs !== undefined) {
         warnings.push(
@@ -137,7 +135,7 @@ export const SERVICE_ROUTES = [
       if (rollback === "previous") {
         await proposeWithRetry(context, () =>
           deps.read((view) =>
-            rollbackAction(view, findScopedService(view, ref), version, deps.nowMs()),
+            rollbackAction(view, findScopedService(view, ref), { version, nowMs: deps.nowMs() }),
           ),
         );
         return c.json({ Warnings: null });
@@ -159,8 +157,9 @@ export const SERVICE_ROUTES = [
             ),
           );
           validateServiceSpec(view, newSpec, service);
-          updateWarnings = specWarnings(view, newSpec);
-          return updateAction(service, version, newSpec, deps.nowMs());
+          const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
+          updateWarnings = [...specWarnings(view, newSpec), ...canaryWarnings(service, action)];
+          return action;
         }),
       );
       const all = [...warnings, ...updateWarnings];
@@ -276,43 +275,4 @@ async function readPinnedSpec(context: ApiContext, c: Context) {
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };
-}
-
-/**
- * Builds a manual rollback. It swaps the current and previous specs, so a second rollback undoes the first. A job
- * simply runs again with the previous spec, so it gets no update status.
- */
-function rollbackAction(
-  view: ClusterView,
-  service: Service,
-  version: number,
-  nowMs: number,
-): StoreAction {
-  if (!service.previousSpec) {
-    throw controlError(
-      "failed-precondition",
-      `service ${service.id} does not have a previous spec`,
-    );
-  }
-  validateRollback(view, service, service.previousSpec);
-  return {
-    type: "update",
-    table: "service",
-    id: service.id,
-    ifVersion: checkServiceVersion(service, version),
-    set: {
-      spec: service.previousSpec,
-      previousSpec: service.spec,
-      previousSpecVersion: service.specVersion,
-      ...(isJob(service.spec)
-        ? nextRun(service, service.previousSpec, nowMs)
-        : {
-            updateStatus: {
-              state: "rollback_started",
-              startedAtMs: nowMs,
-              message: "manually requested rollback",
-            },
-          }),
-    },
-  };
 }

@@ -1,6 +1,7 @@
 /** Routes for /tasks. Source: Docker Engine API, tag Task; SwarmKit manager/controlapi/task.go. */
 import { ClusterError } from "../../../core/errors.ts";
 import { TASK_STATE_ORDER, type Task, taskName } from "../../../core/objects/task.ts";
+import { isCanaryWaiting, stableServiceOf } from "../../../core/orchestrator/canary.ts";
 import { isTaskDirty } from "../../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { findScopedService, findScopedTask, isTaskInScope } from "../authz/stack-scope.ts";
@@ -101,5 +102,7 @@ function selectTasks(view: ClusterView, filters: Filters): readonly Task[] {
 function isUpToDate(view: ClusterView, task: Task): boolean {
   const service = view.service(task.serviceId);
   if (service === undefined || task.jobIteration !== service.jobStatus?.iteration) return false;
-  return !isTaskDirty(view, service, task);
+  // The Docker CLI waits until all tasks are up to date, which would otherwise last until the canary is promoted.
+  const stable = isCanaryWaiting(view, service) ? stableServiceOf(service) : undefined;
+  return [service, stable ?? service].some((version) => !isTaskDirty(view, version, task));
 }

@@ -6,15 +6,26 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { ServiceId, UnixMs } from "../../../core/ids.ts";
 import { isSameSchedule, isScheduled } from "../../../core/objects/job-schedule.ts";
 import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { canaryProblem } from "../../../core/orchestrator/canary.ts";
+import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../sealing/vault.ts";
 import { controlError } from "../request/problem.ts";
 import { canonicalRegistryAuth } from "../request/registry-auth.ts";
+import { validateRollback } from "./validate.ts";
 
 /** Returns the action that creates a service. */
-export function createServiceAction(id: ServiceId, spec: ServiceSpec, nowMs: UnixMs): StoreAction {
+export function createServiceAction(
+  view: ClusterView,
+  id: ServiceId,
+  spec: ServiceSpec,
+  nowMs: UnixMs,
+): StoreAction {
   const job = isJob(spec) ? { jobStatus: { iteration: 0, lastExecutionAtMs: nowMs } } : {};
-  return { type: "create", table: "service", object: { id, spec, ...job } };
+  const first = tracksConvergence(view, spec) ? { lastConverged: "none" as const } : {};
+  return { type: "create", table: "service", object: { id, spec, ...job, ...first } };
 }
 
 export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec): void {
@@ -48,25 +59,75 @@ export function nextRun(
   return { jobStatus: { iteration: iteration + 1, lastExecutionAtMs: nowMs } };
 }
 
+export type ServiceUpdate = Extract<StoreAction, { type: "update"; table: "service" }>;
+
+/**
+ * Returns the action that gives a service a new spec. `version` is the service's version as the client knows it.
+ * @throws {ClusterError} if the version is outdated, or if the change cannot be limited to a canary.
+ */
 export function updateAction(
+  view: ClusterView,
   service: Service,
-  version: number,
   spec: ServiceSpec,
-  nowMs: number,
-): StoreAction {
+  options: { version: number; nowMs: UnixMs; canaryTasks?: number | "all" },
+): ServiceUpdate {
+  const ifVersion = checkServiceVersion(service, options.version);
+  const { set, unset } = specChange(view, service, spec, options);
+  const problem = set.canary && canaryProblem(view, { ...service, ...set });
+  if (problem !== undefined) {
+    const remedy = service.canary
+      ? "promote or roll back the current canary first"
+      : "deploy that change without --canary first";
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot limit the update to a canary: ${problem}; ${remedy}`,
+    );
+  }
   return {
     type: "update",
     table: "service",
     id: service.id,
-    ifVersion: checkServiceVersion(service, version),
-    set: {
-      spec,
-      previousSpec: service.spec,
-      previousSpecVersion: service.specVersion,
-      ...nextRun(service, spec, nowMs),
-    },
-    unset: ["updateStatus"],
+    ifVersion,
+    set: { ...set, ...nextRun(service, spec, options.nowMs) },
+    unset,
   };
+}
+
+/** Tells a user who updates a service during a canary that most tasks keep their version. */
+export function canaryWarnings(service: Service, { set }: ServiceUpdate): string[] {
+  if (!set.canary) return [];
+  const stack = service.spec.Labels?.[STACK_LABEL] ?? "STACK";
+  return [
+    `service ${service.spec.Name} has a canary: all other tasks, including added ones, keep the old version until you run "shoal stack promote ${stack}"`,
+  ];
+}
+
+/**
+ * Returns the action of a manual rollback. It swaps the current and previous specs, so a second rollback undoes the
+ * first. A job simply runs again with the previous spec, and a canary that continues keeps its update status.
+ */
+export function rollbackAction(
+  view: ClusterView,
+  service: Service,
+  options: { version: number; nowMs: UnixMs },
+): ServiceUpdate {
+  const { previousSpec } = service;
+  if (!previousSpec) {
+    throw controlError(
+      "failed-precondition",
+      `service ${service.id} does not have a previous spec`,
+    );
+  }
+  validateRollback(view, service, previousSpec);
+  const action = updateAction(view, service, previousSpec, options);
+  if (isJob(service.spec) || action.set.canary) return action;
+  const updateStatus = {
+    state: "rollback_started",
+    startedAtMs: options.nowMs,
+    message: "manually requested rollback",
+  } as const;
+  const unset = action.unset?.filter((field) => field !== "updateStatus") ?? [];
+  return { ...action, set: { ...action.set, updateStatus }, unset };
 }
 
 /**

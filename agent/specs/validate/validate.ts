@@ -11,6 +11,7 @@ import { genericReservationProblem } from "../../../core/objects/generic-resourc
 import {
   type EndpointSpec,
   isJob,
+  retainedSpecsOf,
   type Service,
   type ServiceSpec,
   type UpdateConfig,
@@ -413,12 +414,12 @@ function validateDependencies(
 
 /**
  * Returns the specs of all other services, for name conflict checks. For a stateful service (one that has `slots`), the
- * previous spec is included too, because an automatic rollback could restore it.
+ * specs that a rollback could restore are included too.
  */
 function otherServiceSpecs(view: ClusterView, ownId: string | undefined): ServiceSpec[] {
-  return view.services().flatMap(({ id, spec, previousSpec, slots }) => {
-    if (id === ownId) return [];
-    return slots && previousSpec ? [spec, previousSpec] : [spec];
+  return view.services().flatMap((service) => {
+    if (service.id === ownId) return [];
+    return service.slots ? retainedSpecsOf(service) : [service.spec];
   });
 }
 

@@ -1,0 +1,135 @@
+/**
+ * Computes the fields that change together with a service's spec: the previous spec, the target of an automatic
+ * rollback, the update status and the canary. Every user's change to a spec goes through `specChange`.
+ */
+import { STATUS_TEXTS } from "../frozen.ts";
+import type { RaftIndex, UnixMs } from "../ids.ts";
+import type { Labels } from "../objects/object-meta.ts";
+import {
+  convergedVersionOf,
+  isJob,
+  isUpdateActive,
+  isUpdateUnfinished,
+  replicasOf,
+  type Service,
+  type ServiceSpec,
+  type UpdateStatus,
+} from "../objects/service.ts";
+import { hasSameTasks, isSameSpec } from "../placement/task-dirty.ts";
+import { clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
+import type { ClusterView } from "../store/view.ts";
+import { isAboutToConverge } from "./convergence.ts";
+
+type Field = "lastConverged" | "updateStatus" | "canary";
+export type SpecChange = { set: Partial<Service> & Pick<Service, "spec">; unset: Field[] };
+type Version = { spec: ServiceSpec; specVersion: RaftIndex };
+
+/** Older managers would change a spec without maintaining `lastConverged`. */
+export function tracksConvergence(view: ClusterView, spec: ServiceSpec): boolean {
+  return !isJob(spec) && clusterLevel(view) >= DEPLOYMENTS_LEVEL;
+}
+
+/**
+ * Returns the store update that gives the service a new spec.
+ * @param canaryTasks the number of tasks to update before waiting for promotion, or "all". By default, a canary
+ * continues unless `spec` restores the version that the other tasks run.
+ */
+export function specChange(
+  view: ClusterView,
+  service: Service,
+  spec: ServiceSpec,
+  { nowMs, canaryTasks }: { nowMs: UnixMs; canaryTasks?: number | "all" | undefined },
+): SpecChange {
+  const set = { spec, previousSpec: service.spec, previousSpecVersion: service.specVersion };
+  if (!tracksConvergence(view, spec)) return { set, unset: ["updateStatus"] };
+  const isSameTasks = hasSameTasks(service.spec, spec);
+  const target = isSameTasks ? withChanges(service, spec) : rollbackTargetOf(view, service);
+  const tasks = canaryTasks ?? service.canary?.tasks;
+  const isCanary =
+    typeof tasks === "number" && typeof target === "object" && !hasSameTasks(target.spec, spec);
+  const continued = isSameTasks ? continuedStatus(service, spec) : undefined;
+  const isStillWaiting = continued && isUpdateActive(service) && tasks === service.canary?.tasks;
+  const next: { [F in Field]: Service[F] | undefined } = {
+    // Do not store the same spec twice.
+    lastConverged:
+      typeof target === "object" && target.spec === service.spec
+        ? { specVersion: target.specVersion }
+        : target,
+    updateStatus: continued ?? (isCanary ? startedStatus(nowMs) : undefined),
+    canary: !isCanary ? undefined : isStillWaiting ? service.canary : { tasks },
+  };
+  if (continued && service.canary && next.canary !== service.canary) {
+    next.updateStatus = resumedStatus(service, continued, nowMs);
+  }
+  const fields = ["lastConverged", "updateStatus", "canary"] as const;
+  return {
+    set: { ...set, ...Object.fromEntries(Object.entries(next).filter(([, value]) => value)) },
+    unset: fields.filter((field) => next[field] === undefined),
+  };
+}
+
+/** Returns the version to which an update that starts now would roll back. */
+export function rollbackTargetOf(view: ClusterView, service: Service): Version | "none" {
+  const current = { spec: service.spec, specVersion: service.specVersion };
+  if (service.lastConverged === undefined) return untrackedTargetOf(service) ?? current;
+  return isAboutToConverge(view, service) ? current : (convergedVersionOf(service) ?? "none");
+}
+
+/** Applies a change that replaces no task to the rollback target too, so that a rollback keeps the scale and labels. */
+function withChanges(service: Service, next: ServiceSpec): Version | "none" | undefined {
+  const target = convergedVersionOf(service) ?? untrackedTargetOf(service);
+  if (!target) return service.lastConverged === undefined ? undefined : "none";
+  const { spec } = service;
+  const Labels: Labels = {
+    ...Object.fromEntries(
+      Object.entries(target.spec.Labels ?? {}).filter(
+        ([key]) => spec.Labels?.[key] === next.Labels?.[key],
+      ),
+    ),
+    ...Object.fromEntries(
+      Object.entries(next.Labels ?? {}).filter(([key, value]) => spec.Labels?.[key] !== value),
+    ),
+  };
+  const Mode = replicasOf(spec) === replicasOf(next) ? target.spec.Mode : next.Mode;
+  return { ...target, spec: { ...target.spec, Labels, Mode } };
+}
+
+/** Returns the rollback target of an update that started below DEPLOYMENTS_LEVEL. */
+function untrackedTargetOf(service: Service): Version | undefined {
+  const { lastConverged, updateStatus, previousSpec: spec, previousSpecVersion = 0 } = service;
+  const isUpdating = updateStatus?.state === "updating" || updateStatus?.state === "paused";
+  if (lastConverged !== undefined || !isUpdating || !spec) return undefined;
+  return { spec, specVersion: previousSpecVersion };
+}
+
+/**
+ * Returns the status with which an unfinished update continues after a change that replaces no task. The update keeps
+ * its start time and its tasks, so their failures still count. A paused update is evaluated again, because the change
+ * may have removed the cause. Any other change to a paused update retries it from the start, as in Docker Swarm.
+ */
+function continuedStatus(service: Service, next: ServiceSpec): UpdateStatus | undefined {
+  const { updateStatus, spec, specVersion } = service;
+  if (!updateStatus || !isUpdateUnfinished(service)) return undefined;
+  const status = { firstSpecVersion: specVersion, ...updateStatus };
+  if (isUpdateActive(service)) return status;
+  const isRetry =
+    replicasOf(spec) === replicasOf(next) &&
+    isSameSpec({ Labels: spec.Labels }, { Labels: next.Labels });
+  if (isRetry) return undefined;
+  return status.state === "paused"
+    ? { ...status, state: "updating", message: STATUS_TEXTS.updateInProgress }
+    : { ...status, state: "rollback_started", message: "rollback resumed" };
+}
+
+export function startedStatus(nowMs: UnixMs): UpdateStatus {
+  return { state: "updating", startedAtMs: nowMs, message: STATUS_TEXTS.updateInProgress };
+}
+
+/**
+ * Returns the status of a canary update that may replace more tasks. The time spent waiting must not count towards the
+ * progress deadline. A canary that is still being monitored keeps its start time, so that its failure counts.
+ */
+export function resumedStatus(service: Service, status: UpdateStatus, nowMs: UnixMs): UpdateStatus {
+  const hasWaited = service.canary?.isWaiting === true && isUpdateActive(service);
+  return hasWaited ? { ...status, ...startedStatus(nowMs) } : status;
+}
