@@ -59,11 +59,17 @@ export function entryOfEvent(event: ClusterEvent): EventLogEntry | undefined {
     const old = attributes[`${attribute}.old`];
     return [`${attribute} ${old === undefined ? "" : `${old} → `}${value}`];
   });
-  if (type === "stack") return entry(`revision ${attributes["revision"]}`);
+  if (type === "stack") return entry(revisionText(attributes));
   if (changeTexts.length > 0) return entry(changeTexts.join(", "));
   // Log any other change by a user as "settings changed". Skip services, because `createEntryBuilder` logs their spec
   // changes in detail. (A node's role change is logged separately, once the node's certificate has the new role.)
   return by === undefined || type === "service" ? undefined : entry("settings changed");
+}
+
+function revisionText({ revision, restores, outcome, cause }: ClusterEvent["attributes"]): string {
+  const rollback = restores === undefined ? "" : ` (rollback to revision ${restores})`;
+  const result = outcome === "canary" ? "waits for promotion" : outcome;
+  return `revision ${revision}${rollback}${result ? ` ${result}` : ""}${cause ? `: ${cause}` : ""}`;
 }
 
 /**

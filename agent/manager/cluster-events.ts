@@ -26,8 +26,8 @@ export type ClusterEvent = {
   action: "create" | "update" | "remove";
   id: string;
   /**
-   * The event's attributes: `name`, `revision` for a stack, and a pair `<attribute>.old` and `<attribute>.new` for each
-   * changed attribute.
+   * The event's attributes: `name`, and a pair `<attribute>.old` and `<attribute>.new` for each changed attribute. A
+   * stack has `revision` and, where they apply, `outcome`, `cause` and `restores`.
    */
   attributes: Record<string, string>;
   atMs: UnixMs;
@@ -195,8 +195,20 @@ function describe(change: EventfulChange): TrackedObject {
   if (change.table === "service") return describeService(change.object);
   const { Name: name } = change.object.spec;
   if (change.table !== "stack") return { name, tracked: {} };
-  const revision = change.object.revisions.at(-1)?.number ?? 0;
-  return { name, tracked: {}, shown: { revision: String(revision) } };
+  const {
+    number = 0,
+    outcome,
+    failure,
+    rollbackOf,
+    repeats,
+  } = change.object.revisions.at(-1) ?? {};
+  const shown: Record<string, string> = { revision: String(number) };
+  if (outcome !== undefined && outcome !== "deploying") shown["outcome"] = outcome;
+  if (failure) shown["cause"] = failure.message;
+  if (failure?.rollbackError !== undefined)
+    shown["cause"] += `; not rolled back: ${failure.rollbackError}`;
+  if (rollbackOf !== undefined) shown["restores"] = String(repeats);
+  return { name, tracked: {}, shown };
 }
 
 function stackOf(change: EventfulChange): string | undefined {

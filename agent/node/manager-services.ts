@@ -13,6 +13,7 @@ import type { Manager } from "../manager/manager.ts";
 import { startMeshKeys } from "../manager/mesh-keys.ts";
 import { startStateCheck } from "../manager/state-check.ts";
 import { startOperationRunner } from "../operations/runner.ts";
+import { startSupervisor } from "../rollout/supervisor.ts";
 import { startLockController } from "../sealing/lock.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
@@ -75,6 +76,11 @@ export function startManagerServices(
     drivers: operationDrivers(life, host, member, { manager, rpc }),
     log: log.child({ component: "operations" }),
   });
+  const deployments = startSupervisor({
+    manager,
+    tools: () => ({ random, vault, nowMs: host.clock.nowMs() }),
+    log: log.child({ component: "deployments" }),
+  });
   return {
     methods,
     handlers: { ...check.handlers, ...forManagersOnly(methods, rpc) },
@@ -88,6 +94,7 @@ export function startManagerServices(
         clusterEvents.seed(view);
         specVersions.seed(view);
       });
+      deployments.checkLeadership();
       for (const listener of changeListeners) listener();
     },
     take: (output) => {
@@ -96,6 +103,7 @@ export function startManagerServices(
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
       operations.take(output.changes);
+      deployments.take(output.changes);
       eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes);
       specVersions.take(output.changes);
@@ -106,10 +114,14 @@ export function startManagerServices(
       lockController.wake();
       vault.setKeyIds(manager.readLocal((view) => view.cluster()?.dataKeys));
     },
-    statusChanged: clusterEvents.takeStatus,
+    statusChanged: (status) => {
+      clusterEvents.takeStatus(status);
+      deployments.checkLeadership();
+    },
     eventLog,
     stop: async () => {
-      for (const part of [operations, level, check, meshKeys, lockController]) part.stop();
+      for (const part of [operations, deployments, level, check, meshKeys, lockController])
+        part.stop();
       clusterEvents.clear();
       specVersions.clear();
       tasksChanged();

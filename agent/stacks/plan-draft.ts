@@ -2,7 +2,12 @@
 import { ClusterError } from "../../core/errors.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import type { Service, ServiceSpec } from "../../core/objects/service.ts";
-import { STACK_LABEL, type StackModel, type StackRevision } from "../../core/objects/stack.ts";
+import {
+  STACK_LABEL,
+  type StackModel,
+  type StackRevision,
+  type Supervision,
+} from "../../core/objects/stack.ts";
 import type { Random } from "../../core/random.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { Vault } from "../sealing/vault.ts";
@@ -20,6 +25,10 @@ export type StackDeployment = {
   data: { secrets: ReadonlyMap<string, string>; configs: ReadonlyMap<string, string> };
   /** For a rollback, the number of the stack revision to restore. */
   repeats?: number;
+  /** For an automatic rollback, the number of the revision that failed. */
+  rollbackOf?: number;
+  /** @default the leader records the outcome, and keeps a failed deployment in place */
+  supervision?: Supervision;
   /** True if the stack's existing services that are no longer in the Compose files should be removed. */
   prune: boolean;
   /** Images pinned to a digest, by service name. Other services use the image as written in the file. */

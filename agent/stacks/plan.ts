@@ -9,12 +9,7 @@
  */
 import { ClusterError } from "../../core/errors.ts";
 import { newId } from "../../core/ids.ts";
-import {
-  STACK_LENGTH_MAX,
-  type StackModel,
-  type StackRevision,
-  withRevision,
-} from "../../core/objects/stack.ts";
+import type { StackModel } from "../../core/objects/stack.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { DATA_KINDS } from "../specs/validate/data-spec.ts";
@@ -26,9 +21,10 @@ import {
   type PlanTools,
   type StackChange,
   type Draft,
-  propose,
 } from "./plan-draft.ts";
 import { planRemovals, planPortReleases, planService } from "./plan-services.ts";
+import { planRestoredService, planRetry, planRollbackRemovals } from "./plan-recovery.ts";
+import { planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 
 export type StackPlan = {
@@ -64,10 +60,12 @@ export function planStack(
     changes: [],
     portDonors: new Map(),
     warnings: [],
-    readVersions: [existingStack?.version ?? 0],
+    // Not the stack's version, which also changes when the leader records an outcome.
+    readVersions: [existingStack?.id ?? "", existingStack?.revisions.at(-1)?.number ?? 0],
   };
   checkExternalsExist(view, deployment.model.externals);
   planRemovals(draft);
+  planRollbackRemovals(draft, existingStack);
   planPortReleases(draft);
   for (const network of deployment.model.networks)
     withErrorContext("network", network, () => planStackNetwork(draft, network));
@@ -75,44 +73,16 @@ export function planStack(
     withErrorContext("secret", secret, () => planData(draft, DATA_KINDS.secrets, secret));
   for (const config of deployment.model.configs)
     withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
-  for (const service of deployment.model.services)
-    withErrorContext("service", service, () => planService(draft, service));
-  listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
-  const newest = existingStack?.revisions.at(-1);
-  // Sort the images, because revisions are compared as JSON.
-  const images = Object.fromEntries(byKey(deployment.images));
-  const isSameRevision =
-    newest !== undefined &&
-    JSON.stringify([newest.files, newest.model, newest.images]) ===
-      JSON.stringify([deployment.files, deployment.model, images]);
-  let revision = newest?.number ?? 0;
-  if (!isSameRevision) {
-    const revisions = withRevision(existingStack?.revisions ?? [], {
-      atMs: tools.nowMs,
-      files: deployment.files,
-      model: deployment.model,
-      images,
-      ...(deployment.repeats === undefined ? {} : { repeats: deployment.repeats }),
+  for (const service of deployment.model.services) {
+    withErrorContext("service", service, () => {
+      if (existingStack && deployment.repeats !== undefined)
+        planRestoredService(draft, existingStack, service);
+      else planService(draft, service);
+      planRetry(draft, service.Name);
     });
-    checkStackSize(deployment.name, revisions);
-    revision = revisions.at(-1)?.number ?? 0;
-    propose(
-      draft,
-      existingStack
-        ? {
-            type: "update",
-            table: "stack",
-            id: existingStack.id,
-            ifVersion: existingStack.version,
-            set: { revisions },
-          }
-        : {
-            type: "create",
-            table: "stack",
-            object: { id: draft.stackId, spec: { Name: deployment.name }, revisions },
-          },
-    );
   }
+  listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
+  const revision = planRevision(draft, view, existingStack);
   return {
     changes: draft.changes,
     isChange: draft.actions.length > 0,
@@ -135,15 +105,6 @@ function checkManagersSupportStacks(view: ClusterView): void {
   throw new ClusterError(
     "failed-precondition",
     `Cannot deploy a stack: managers ${old.join(", ")} run a shoal version without stack support; upgrade them first`,
-  );
-}
-
-function checkStackSize(name: string, revisions: readonly StackRevision[]): void {
-  const length = JSON.stringify(revisions).length;
-  if (length <= STACK_LENGTH_MAX) return;
-  throw new ClusterError(
-    "invalid-argument",
-    `Cannot store stack ${name}: its files and specs have ${length} characters, more than the limit of ${STACK_LENGTH_MAX}; split the stack`,
   );
 }
 

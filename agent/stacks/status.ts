@@ -3,15 +3,16 @@ import { unreachable } from "../../core/assert.ts";
 import { isScheduled } from "../../core/objects/job-schedule.ts";
 import { isJob, type Service } from "../../core/objects/service.ts";
 import { STACK_LABEL, type Stack } from "../../core/objects/stack.ts";
-import type { Task } from "../../core/objects/task.ts";
-import { exitedOnItsOwn } from "../../core/placement/may-restart.ts";
+import { isTaskDead, type Task } from "../../core/objects/task.ts";
+import { countsAsAttempt, exitedOnItsOwn, mayRestart } from "../../core/placement/may-restart.ts";
 import {
   permanentlyFailedTask,
   hasCompleted,
   serviceStatus,
 } from "../../core/placement/service-status.ts";
 import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
-import { compareTasks, shouldRun } from "../../core/placement/slot.ts";
+import { compareTasks, lastTaskIn, shouldRun, slotsOf } from "../../core/placement/slot.ts";
+import { isCanaryWaiting } from "../../core/orchestrator/canary.ts";
 import { UPDATE_IN_PROGRESS } from "../../core/orchestrator/update.ts";
 import { isTaskDirty } from "../../core/placement/task-dirty.ts";
 import type { ClusterView } from "../../core/store/view.ts";
@@ -19,9 +20,10 @@ import type { ClusterView } from "../../core/store/view.ts";
 /**
  * The states of a stack's service, from best to worst.
  * - `scheduled`: a cron job, whether or not it is running now.
- * - `completed`: a job that finished.
+ * - `completed`: a job that finished, or a service whose tasks exited with 0 and are not restarted.
+ * - `canary`: the canary tasks are running, and the update waits for promotion.
  * - `starting`: too few tasks are running. `reason` is the latest error, if any.
- * - `failed`: a job that failed and whose restart policy allows no retry.
+ * - `failed`: a task failed, and its restart policy allows no retry.
  * - `rolled-back`, `paused`: the update failed, and `reason` says why.
  * - `missing`: the service was removed outside of the stack.
  */
@@ -29,6 +31,7 @@ export const STACK_STATES = [
   "scheduled",
   "completed",
   "running",
+  "canary",
   "updating",
   "starting",
   "failed",
@@ -37,6 +40,16 @@ export const STACK_STATES = [
   "missing",
 ] as const;
 export type StackState = (typeof STACK_STATES)[number];
+
+/** Reports whether a service in this state needs nothing more from the cluster. */
+export function isSettled(state: StackState): boolean {
+  return STACK_STATES.indexOf(state) <= STACK_STATES.indexOf("canary");
+}
+
+/** Reports whether a service stays in this state until a user or a rollback changes it. */
+export function isBroken(state: StackState): boolean {
+  return STACK_STATES.indexOf(state) >= STACK_STATES.indexOf("failed");
+}
 
 export type StackServiceStatus = {
   name: string;
@@ -47,6 +60,8 @@ export type StackServiceStatus = {
   running: number;
   desired: number;
   completed: number;
+  /** True if the service has rolled back by itself, and all tasks of its previous spec are running. */
+  hasRecovered?: boolean;
 };
 
 /** Returns the state of each service. The stack's state is the worst of them, in the order of STACK_STATES. */
@@ -67,7 +82,7 @@ export function stackStatus(
   return { state: STACK_STATES[rank] ?? "running", services };
 }
 
-function statusOf(view: ClusterView, service: Service): StackServiceStatus {
+export function statusOf(view: ClusterView, service: Service): StackServiceStatus {
   const tasks = view.tasksByService(service.id);
   const { RunningTasks, DesiredTasks, CompletedTasks } = serviceStatus(service, view);
   const summary = {
@@ -88,7 +103,16 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
     if (!failed) return { ...summary, state: "starting", ...withReason };
     return { ...summary, state: "failed", reason: failed.status.err ?? failed.status.message };
   }
+  const isOutdated = tasks.some(
+    (task) => shouldRun(task) && !isDisconnected(view, task) && isTaskDirty(view, service, task),
+  );
+  const { finished, failed } = stoppedSlots(view, service, tasks);
+  // A global service's desired count already leaves out the nodes on which it has finished.
+  const isFull = RunningTasks + (service.spec.Mode.Global ? 0 : finished.length) >= DesiredTasks;
+  const isFinished = finished.length > 0 && !failed && isFull && RunningTasks === 0;
   const updateState = updateStatus?.state;
+  // As in Swarm, a new task that exits at once pauses the update, even if its exit code is 0.
+  if (updateState === "paused" && isFinished) return { ...summary, state: "completed" };
   switch (updateState) {
     case "paused":
     case "rollback_paused":
@@ -102,9 +126,11 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
       return {
         ...summary,
         state: "rolled-back",
+        hasRecovered: isFull && !isOutdated,
         reason: withLastTaskError(updateStatus?.message, tasks),
       };
     case "updating":
+      if (isCanaryWaiting(view, service) && isFull) return { ...summary, state: "canary" };
       return {
         ...summary,
         state: "updating",
@@ -118,14 +144,35 @@ function statusOf(view: ClusterView, service: Service): StackServiceStatus {
     default:
       unreachable(updateState);
   }
-  const isOutdated = tasks.some(
-    (task) => shouldRun(task) && !isDisconnected(view, task) && isTaskDirty(view, service, task),
-  );
   if (isOutdated) return { ...summary, state: "updating", ...withReason };
+  if (failed) return { ...summary, state: "failed", reason: exitText(failed) };
+  if (isFinished) return { ...summary, state: "completed" };
   // A new global service has no desired tasks until the orchestrator has processed it.
   const isNew = service.spec.Mode.Global !== undefined && tasks.length === 0;
-  if (isNew || RunningTasks < DesiredTasks) return { ...summary, state: "starting", ...withReason };
+  if (isNew || !isFull) return { ...summary, state: "starting", ...withReason };
   return { ...summary, state: "running" };
+}
+
+/** Finds the slots with the current spec that the restart policy has stopped for good, and returns their last tasks. */
+function stoppedSlots(view: ClusterView, service: Service, tasks: readonly Task[]) {
+  const policy = service.spec.TaskTemplate.RestartPolicy;
+  const stopped = slotsOf(tasks).flatMap((slot) => {
+    if (slot.tasks.some((task) => shouldRun(task) && !isTaskDead(task.status.state))) return [];
+    const last = lastTaskIn(view, slot);
+    if (!last || !countsAsAttempt(last) || mayRestart(policy, last, slot.tasks)) return [];
+    return isTaskDirty(view, service, last) ? [] : [last];
+  });
+  const isFinished = ({ status }: Task) =>
+    status.state === "complete" && (policy?.Condition ?? "any") !== "any";
+  return {
+    finished: stopped.filter(isFinished),
+    failed: stopped.find((task) => !isFinished(task)),
+  };
+}
+
+/** Describes why a task ended. */
+export function exitText({ status }: Pick<Task, "status">): string {
+  return status.err ?? (status.state === "complete" ? "exited with code 0" : status.message);
 }
 
 /**

@@ -39,6 +39,36 @@ export type StackRevision = {
   images: Record<string, string>;
   /** For a rollback: the number of the revision that it restores. */
   repeats?: number;
+  /** For an automatic rollback: the number of the revision that failed. */
+  rollbackOf?: number;
+  /** The result of this revision's latest deployment. Absent if it was deployed below feature level 3. */
+  outcome?: Outcome;
+  /** True once any deployment of this revision has converged, even if a later one failed. */
+  hasConverged?: true;
+  failure?: DeploymentFailure;
+  /** Present while the leader has work left: watching the deployment, or rolling it back after it has failed. */
+  supervision?: Supervision;
+};
+
+export const OUTCOMES = ["deploying", "canary", "converged", "failed", "superseded"] as const;
+export type Outcome = (typeof OUTCOMES)[number];
+
+export type DeploymentFailure = {
+  message: string;
+  service: string;
+  /** The task whose log most likely explains the failure. */
+  taskId?: string;
+  /** Why the requested rollback did not happen. */
+  rollbackError?: string;
+};
+
+/** The settings with which the leader supervises a deployment (agent/rollout/DESIGN.md). */
+export type Supervision = {
+  onFailure: "keep" | "rollback";
+  stableMs?: number;
+  timeoutMs?: number;
+  /** The user who deployed, unless that is an unrestricted admin. An automatic rollback has this user's permissions. */
+  caller?: { name: string; access: "look" | "run" | "steer" | "all"; stacks?: readonly string[] };
 };
 
 /** A stack as a cluster object, with its current and earlier revisions. */
@@ -52,15 +82,63 @@ export const REVISIONS_MAX = 10;
 /** The maximum total size of a stack's revisions, in characters of JSON. Old revisions are dropped to stay below it. */
 export const STACK_LENGTH_MAX = 2 * 1024 * 1024;
 
-/** Appends a revision, dropping the oldest ones if the count or size limit is exceeded. */
+/** The size up to which the last good revision is kept. It leaves space for the services in a proposal of 4 MiB. */
+const LENGTH_WITH_GOOD_REVISION_MAX = 1.5 * STACK_LENGTH_MAX;
+
+/**
+ * Appends a revision, which ends the supervision of the previous one. If the count or size limit is exceeded, drops the
+ * oldest revisions except the last good one, which a rollback needs.
+ */
 export function withRevision(
   revisions: readonly StackRevision[],
   next: Omit<StackRevision, "number">,
 ): StackRevision[] {
-  const kept = [...revisions, { ...next, number: (revisions.at(-1)?.number ?? 0) + 1 }];
+  const kept = [
+    ...revisions.map(superseded),
+    { ...next, number: (revisions.at(-1)?.number ?? 0) + 1 },
+  ];
+  const good = kept.slice(0, -1).findLast(isGood);
   let length = JSON.stringify(kept).length;
-  while (kept.length > REVISIONS_MAX || (kept.length > 1 && length > STACK_LENGTH_MAX)) {
-    length -= JSON.stringify(kept.shift()).length + 1;
+  for (const revision of kept.slice(0, -1)) {
+    if (kept.length <= REVISIONS_MAX && length <= STACK_LENGTH_MAX) break;
+    if (revision === good) continue;
+    kept.splice(kept.indexOf(revision), 1);
+    length -= JSON.stringify(revision).length + 1;
   }
-  return kept;
+  return length > LENGTH_WITH_GOOD_REVISION_MAX ? kept.slice(-1) : kept;
+}
+
+function superseded({ supervision, ...revision }: StackRevision): StackRevision {
+  return supervision && revision.outcome !== "failed"
+    ? { ...revision, outcome: "superseded" }
+    : revision;
+}
+
+/** Reports whether a rollback may choose the revision. Older versions recorded no outcome, so theirs all qualify. */
+function isGood({ hasConverged, outcome }: StackRevision): boolean {
+  return hasConverged === true || outcome === undefined;
+}
+
+/** Reports whether two revisions run the same services. Their files may differ, for example in comments. */
+export function isSameVersion(a: StackRevision, b: StackRevision): boolean {
+  return JSON.stringify([a.model, a.images]) === JSON.stringify([b.model, b.images]);
+}
+
+/** Returns the newest revision that has converged, which may be the current one. */
+export function lastGoodRevision({ revisions }: Stack): StackRevision | undefined {
+  return revisions.findLast(isGood);
+}
+
+/** Returns the revision that a user's rollback restores by default, or undefined if there is none. */
+export function defaultRollbackTarget(stack: Stack): StackRevision | undefined {
+  const { revisions } = stack;
+  const current = revisions.at(-1);
+  if (!current) return undefined;
+  // Repeating an interrupted rollback must complete it, not undo it.
+  if (current.repeats !== undefined && current.outcome === "deploying") return current;
+  const good = lastGoodRevision(stack);
+  if (good && good !== current) return good;
+  // If every revision was replaced before it could converge, those that did not fail are the best guess.
+  const qualifies = good ? isGood : ({ outcome }: StackRevision) => outcome !== "failed";
+  return revisions.findLast((revision) => qualifies(revision) && !isSameVersion(revision, current));
 }

@@ -1,4 +1,5 @@
 /** Named schemas of the OpenAPI document. A route can also declare its schema inline. */
+import { OUTCOMES } from "../../../core/objects/stack.ts";
 import { STACK_STATES } from "../../stacks/status.ts";
 
 const NULLABLE_OBJECT = { type: ["object", "null"] };
@@ -12,10 +13,15 @@ export const SCHEMAS = {
       Name: { type: "string" },
       Revision: { type: "integer" },
       State: { enum: STACK_STATES },
+      Outcome: { enum: OUTCOMES, description: "The outcome of the current revision's deployment" },
+      RollbackOf: {
+        type: "integer",
+        description: "The failed revision that the current one rolls back",
+      },
       ServiceCount: { type: "integer" },
       SettledCount: {
         type: "integer",
-        description: "Number of services that are running or completed",
+        description: "Number of services that are running, completed or waiting for their schedule",
       },
       Services: { type: "array", items: { type: "object" } },
       Networks: { type: "array", items: { type: "string" } },

@@ -1,7 +1,10 @@
 import { ClusterError } from "../../../core/errors.ts";
+import type { Supervision } from "../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { planStack, type StackPlan } from "../../stacks/plan.ts";
 import type { StackDeployment } from "../../stacks/plan-draft.ts";
+import { isLimited } from "../../specs/access.ts";
+import { currentCaller } from "../request/caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import type { DesiredStack, Options } from "./stack-request.ts";
 import { type Images, imagesOf, authsOf } from "./stack-images.ts";
@@ -44,11 +47,30 @@ export async function makePlan(
     prune: options.Prune,
     images: resolved.images,
     authOf,
+    supervision: supervisionOf(options),
   };
   const plan = await deps.read((view) =>
     planStack(view, deployment, { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault }),
   );
   return { ...plan, warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings] };
+}
+
+function supervisionOf({ OnFailure, StableSeconds, TimeoutSeconds }: Options): Supervision {
+  const caller = currentCaller();
+  return {
+    onFailure: OnFailure,
+    ...(StableSeconds === undefined ? {} : { stableMs: StableSeconds * 1_000 }),
+    ...(TimeoutSeconds === undefined ? {} : { timeoutMs: TimeoutSeconds * 1_000 }),
+    ...(OnFailure === "rollback" && caller && isLimited(caller)
+      ? {
+          caller: {
+            name: caller.name,
+            access: caller.access,
+            ...(caller.stacks && { stacks: caller.stacks }),
+          },
+        }
+      : {}),
+  };
 }
 
 export async function deploy(

@@ -45,7 +45,11 @@ const requestSchema = z.strictObject({
   /** Update only this many tasks of each changed service, then wait for promotion. */
   Canary: z.int().positive().optional(),
 });
-export const rollbackSchema = z.strictObject({ RegistryAuth: requestSchema.shape.RegistryAuth });
+export const rollbackSchema = requestSchema.pick({
+  RegistryAuth: true,
+  StableSeconds: true,
+  TimeoutSeconds: true,
+});
 type StackRequest = z.output<typeof requestSchema>;
 /** Body of POST /shoal/v1/stacks/{name}/rollback, which may be empty. */
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
@@ -77,7 +81,7 @@ export const DEPLOY_REQUEST = {
   requestBody: {
     required: true,
     description:
-      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token and RegistryAuth (by registry). Other fields are rejected",
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds. Other fields are rejected",
     content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
   },
 };
@@ -132,4 +136,13 @@ export async function fromFiles(
   };
 }
 
-export type Options = Pick<StackRequest, "Prune" | "ResolveImage" | "Token" | "RegistryAuth">;
+export type Options = Pick<
+  StackRequest,
+  | "Prune"
+  | "ResolveImage"
+  | "Token"
+  | "RegistryAuth"
+  | "OnFailure"
+  | "StableSeconds"
+  | "TimeoutSeconds"
+>;

@@ -1,7 +1,7 @@
-import type { Stack, StackRevision } from "../../../core/objects/stack.ts";
+import type { Outcome, Stack, StackRevision } from "../../../core/objects/stack.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import type { StackPlan } from "../../stacks/plan.ts";
-import { type StackState, stackStatus } from "../../stacks/status.ts";
+import { isSettled, type StackState, stackStatus } from "../../stacks/status.ts";
 import { goTime } from "../../specs/request/go-values.ts";
 
 export type StackSummary = {
@@ -10,14 +10,23 @@ export type StackSummary = {
   Revision: number;
   CreatedAt: string;
   UpdatedAt: string;
+  /** The worst state of the stack's services now. */
   State: StackState;
+  /** The outcome of the current revision. Absent if it was deployed below feature level 3. */
+  Outcome?: Outcome;
+  /** Set if the current revision is the automatic rollback of this failed revision. */
+  RollbackOf?: number;
   ServiceCount: number;
-  /** Number of services that are running or completed. */
+  /** Number of services that are running, completed or waiting for their schedule. */
   SettledCount: number;
 };
 
-export function summary(view: ClusterView, stack: Stack): StackSummary {
-  const { state, services } = stackStatus(view, stack);
+export function summary(
+  view: ClusterView,
+  stack: Stack,
+  { state, services } = stackStatus(view, stack),
+): StackSummary {
+  const { outcome, rollbackOf } = stack.revisions.at(-1) ?? {};
   return {
     ID: stack.id,
     Name: stack.spec.Name,
@@ -25,9 +34,11 @@ export function summary(view: ClusterView, stack: Stack): StackSummary {
     CreatedAt: goTime(stack.createdAtMs),
     UpdatedAt: goTime(stack.updatedAtMs),
     State: state,
+    ...(outcome === undefined ? {} : { Outcome: outcome }),
+    ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
     ServiceCount: services.length,
     SettledCount: services.filter(
-      (service) => service.state === "running" || service.state === "completed",
+      (service) => isSettled(service.state) || service.hasRecovered === true,
     ).length,
   };
 }
@@ -53,9 +64,10 @@ export type StackDetails = StackSummary & {
 export function details(view: ClusterView, stack: Stack): StackDetails {
   const newest = stack.revisions.at(-1);
   const names = (list: readonly { Name: string }[] = []) => list.map(({ Name }) => Name);
+  const status = stackStatus(view, stack);
   return {
-    ...summary(view, stack),
-    Services: stackStatus(view, stack).services.map((service) => ({
+    ...summary(view, stack, status),
+    Services: status.services.map((service) => ({
       Name: service.name,
       ...(service.id === undefined ? {} : { ID: service.id }),
       Image: service.image,
@@ -73,19 +85,43 @@ export function details(view: ClusterView, stack: Stack): StackDetails {
   };
 }
 
-type RevisionSummary = { Number: number; At: string; Services: number; Repeats?: number };
+export type RevisionSummary = {
+  Number: number;
+  At: string;
+  Services: number;
+  Repeats?: number;
+  RollbackOf?: number;
+  Outcome?: Outcome;
+  Failure?: { Message: string; Service: string; TaskID?: string; RollbackError?: string };
+  /** Present while the leader watches the revision, or is about to roll it back. */
+  Supervision?: { OnFailure: "keep" | "rollback"; StableSeconds?: number; TimeoutSeconds?: number };
+};
 
-export function summarizeRevision({
-  number,
-  atMs,
-  model,
-  repeats,
-}: StackRevision): RevisionSummary {
+export function summarizeRevision(revision: StackRevision): RevisionSummary {
+  const { number, atMs, model, repeats, rollbackOf, outcome, failure, supervision } = revision;
+  const { stableMs, timeoutMs } = supervision ?? {};
   return {
     Number: number,
     At: goTime(atMs),
     Services: model.services.length,
     ...(repeats === undefined ? {} : { Repeats: repeats }),
+    ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),
+    ...(outcome === undefined ? {} : { Outcome: outcome }),
+    ...(failure && {
+      Failure: {
+        Message: failure.message,
+        Service: failure.service,
+        ...(failure.taskId === undefined ? {} : { TaskID: failure.taskId }),
+        ...(failure.rollbackError === undefined ? {} : { RollbackError: failure.rollbackError }),
+      },
+    }),
+    ...(supervision && {
+      Supervision: {
+        OnFailure: supervision.onFailure,
+        ...(stableMs === undefined ? {} : { StableSeconds: stableMs / 1_000 }),
+        ...(timeoutMs === undefined ? {} : { TimeoutSeconds: timeoutMs / 1_000 }),
+      },
+    }),
   };
 }
 

@@ -1,8 +1,14 @@
 import { ClusterError } from "../../../core/errors.ts";
-import { STACK_LABEL, type Stack, type StackRevision } from "../../../core/objects/stack.ts";
+import {
+  defaultRollbackTarget,
+  STACK_LABEL,
+  type Stack,
+  type StackRevision,
+} from "../../../core/objects/stack.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { parseBody } from "../../specs/request/body.ts";
+import { restoring } from "../../stacks/plan-recovery.ts";
 import { isStackInScope } from "../request/caller.ts";
 import { parseFlag } from "../../specs/request/go-values.ts";
 import { json, schemaRef } from "./openapi.ts";
@@ -138,17 +144,19 @@ export const STACK_ROUTES = [
       operationId: "rollBackStack",
       summary: "Redeploy an earlier revision of a stack as a new revision",
       query: {
-        revision: "Revision number (default: the latest that differs from the current one)",
+        revision: "Revision number (default: the latest earlier revision that converged)",
         plan: "1: show the changes without applying them",
       },
       requestBody: {
         required: false,
         ...json(
-          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. Other fields are rejected",
+          "RegistryAuth: credentials by registry. Revisions store none, so recreated services need them; existing services keep theirs. StableSeconds and TimeoutSeconds: as for a deployment. Other fields are rejected",
           {
             type: "object",
             properties: {
               RegistryAuth: { type: "object", additionalProperties: { type: "string" } },
+              StableSeconds: { type: "number" },
+              TimeoutSeconds: { type: "number" },
             },
             additionalProperties: false,
           },
@@ -159,22 +167,20 @@ export const STACK_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const name = c.req.param("name");
-      const { RegistryAuth } = parseBody((await c.req.text()) || "{}", rollbackSchema);
+      const body = parseBody((await c.req.text()) || "{}", rollbackSchema);
       const desired = await deps.read((view): DesiredStack => {
         const stack = findStack(view, name);
-        const revision = findRevision(stack, c.req.query("revision") || previousOf(stack));
-        const { files, model, number: repeats } = revision;
-        const data = { secrets: new Map(), configs: new Map() };
-        return {
-          files,
-          model,
-          repeats,
-          data,
-          images: new Map(Object.entries(revision.images)),
-          warnings: [],
-        };
+        const number = c.req.query("revision");
+        const revision = number ? findRevision(stack, number) : previousOf(stack);
+        return { ...restoring(revision), warnings: [] };
       });
-      const options = { Prune: true, ResolveImage: "changed", Token: "", RegistryAuth } as const;
+      const options = {
+        ...body,
+        Prune: true,
+        ResolveImage: "changed",
+        Token: "",
+        OnFailure: "keep",
+      } as const;
       const isPlan = parseFlag("plan", c.req.query("plan"));
       if (isPlan) return c.json(renderPlan(await makePlan(context, name, desired, options)));
       return c.json(await deploy(context, name, desired, options));
@@ -226,17 +232,19 @@ function findRevision(stack: Stack, text: string): StackRevision {
   );
 }
 
-/** Returns the number of the newest revision that differs from the current one. */
-function previousOf(stack: Stack): string {
-  const textOf = ({ model, images }: StackRevision) => JSON.stringify([model, images]);
-  const newest = stack.revisions.at(-1);
-  const before = stack.revisions.findLast(
-    (revision) => newest && textOf(revision) !== textOf(newest),
-  );
-  if (before) return String(before.number);
+function previousOf(stack: Stack): StackRevision {
+  const target = defaultRollbackTarget(stack);
+  if (target) return target;
+  const { Name } = stack.spec;
+  const hasOthers = stack.revisions
+    .slice(0, -1)
+    .some(({ outcome }) => outcome !== undefined && outcome !== "converged");
+  const hint = hasOthers
+    ? `: no other revision has converged. Choose one from "shoal stack show ${Name}" with --revision`
+    : "";
   throw new ClusterError(
     "failed-precondition",
-    `stack ${stack.spec.Name} has no earlier revision to roll back to`,
+    `stack ${Name} has no earlier revision to roll back to${hint}`,
   );
 }
 
