@@ -4,7 +4,7 @@ import { takeTrailingArgument } from "./trailing-argument.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
 import type { RollbackFlags } from "./stack.ts";
 import type { FileFlags } from "./stack-files.ts";
-import type { WaitFlags } from "./stack-wait.ts";
+import type { SubmitFlags } from "./stack-submit.ts";
 
 const WITH_REGISTRY_AUTH = [
   "--with-registry-auth",
@@ -32,7 +32,12 @@ export function addStackCommands(program: Command): void {
   const withWait = (command: Command) =>
     command
       .option("-d, --detach", "Do not wait for the services to converge")
-      .option("--timeout <seconds>", "Maximum time to wait for the services", "600");
+      .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
+      .option(
+        "--stable <seconds>",
+        "How long all tasks must keep running before the deployment succeeds (default: 5, or the service's longer monitor period)",
+      )
+      .option("--json", "Print the result as JSON, and the progress on standard error");
 
   withFiles(stack.command("plan").description("Show the changes that a deployment would make"))
     .argument("[name]")
@@ -51,13 +56,17 @@ export function addStackCommands(program: Command): void {
   )
     .argument("[name]")
     .option(
+      "--rollback-on-failure",
+      "If the deployment fails or times out, restore the last revision that converged",
+    )
+    .option(
       "--token <token>",
       'Token printed by "shoal stack plan": deploy only if the changes are still exactly those in that plan',
     )
     .action(
       (
         given: string | undefined,
-        flags: FileFlags & WaitFlags & { token?: string },
+        flags: FileFlags & SubmitFlags & { token?: string },
         command: Command,
       ) =>
         runWithClient(command, "changes", async (api) => {
@@ -74,11 +83,11 @@ export function addStackCommands(program: Command): void {
     .argument("<name>")
     .option(
       "--revision <number>",
-      "Stack revision to roll back to (default: the most recent one that differs from the current revision)",
+      "Stack revision to roll back to (default: the most recent earlier one that converged)",
     )
     .option("--plan", "Show the changes without applying them")
     .option(...WITH_REGISTRY_AUTH)
-    .action((name: string, flags: WaitFlags & RollbackFlags, command: Command) =>
+    .action((name: string, flags: SubmitFlags & RollbackFlags, command: Command) =>
       runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
         const { rollBackStack } = await import("./stack.ts");
         await rollBackStack(api, name, flags);
@@ -86,10 +95,11 @@ export function addStackCommands(program: Command): void {
     );
   withEndpoint(stack.command("ls"))
     .description("List stacks")
-    .action((_flags: unknown, command: Command) =>
+    .option("--json", "Print JSON")
+    .action((flags: { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { listStacks } = await import("./stack.ts");
-        await listStacks(api);
+        await listStacks(api, flags);
       }),
     );
   withEndpoint(stack.command("show"))

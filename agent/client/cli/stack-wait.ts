@@ -1,13 +1,29 @@
+/** Follows a deployment until its outcome is known. See agent/rollout/DESIGN.md. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { StackDetails } from "../../api/routes/stack-responses.ts";
+import type { RevisionSummary, StackDetails } from "../../api/routes/stack-responses.ts";
+import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../rollout/verdict.ts";
+import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
-import { createProgress, type Progress } from "./progress.ts";
-import { pathOf, get } from "./stack-api.ts";
+import type { Progress } from "./progress.ts";
+import { pathOf } from "./stack-api.ts";
+import { createStackCheck } from "./stack-check.ts";
+import {
+  type Failure,
+  failureError,
+  progressLine,
+  taskLog,
+  timeoutError,
+} from "./stack-failure.ts";
 
 const POLL_MS = 500;
+/** How long the cluster may be unreachable or without a leader before the client gives up. */
+const OUTAGE_MS_MAX = 120_000;
+/** How much longer than the leader the client waits, so that it can report the leader's verdict. */
+const VERDICT_MARGIN_MS = 60_000;
 const WAIT_S_DEFAULT = 600;
+const STABLE_S_MAX = 3_600;
 
-export type WaitFlags = { detach?: boolean; timeout?: string };
+export type WaitFlags = { detach?: boolean; timeout?: string; stable?: string };
 
 /**
  * Returns --timeout in seconds.
@@ -22,61 +38,197 @@ export function waitSecondsOf({ timeout }: WaitFlags): number {
   );
 }
 
-const SETTLED = ["scheduled", "completed", "running"];
+/**
+ * Returns --stable in seconds, or undefined if it was not given.
+ * @throws {ClusterError} with code `invalid-argument` if the value is out of range.
+ */
+export function stableSecondsOf({ stable }: WaitFlags): number | undefined {
+  if (stable === undefined) return undefined;
+  const seconds = stable.trim() === "" ? Number.NaN : Number(stable);
+  if (seconds >= 0 && seconds <= STABLE_S_MAX) return seconds;
+  throw new ClusterError(
+    "invalid-argument",
+    `Invalid --stable ${JSON.stringify(stable)}: expected a number of seconds from 0 to ${STABLE_S_MAX}`,
+  );
+}
 
 export type FollowOptions = {
   /** The revision from the response to the deployment. */
   revision: number;
   timeoutSeconds: number;
+  /** The stability period, if the client has to check the stack itself. */
+  stableSeconds?: number | undefined;
   progress: Progress;
 };
-
-export async function waitForConvergence(
-  api: ApiClient,
-  name: string,
-  revision: number,
-  flags: WaitFlags,
-): Promise<void> {
-  if (flags.detach === true) return;
-  const timeoutSeconds = waitSecondsOf(flags);
-  await followDeployment(api, name, { revision, timeoutSeconds, progress: createProgress() });
-}
+type Follower = FollowOptions & {
+  read<T>(path: string): Promise<T>;
+  /** Reads the stack and shows its services. */
+  poll(): Promise<StackDetails>;
+};
 
 /**
- * Shows a deployment's progress until it has converged, or until its canary is healthy and waits for promotion.
- * @throws {ClusterError} with code `failed-precondition` if the deployment failed, or `deadline` if it timed out.
+ * Shows a deployment's progress until it has converged, or until its canary is healthy and waits for promotion. If the
+ * leader rolls it back, waits for the rollback as well.
+ * @throws {ClusterError} with code `failed-precondition` if the deployment failed or was replaced, or `deadline` if it
+ * is still running after the timeout. After a failure, `details` is a FailureDetails.
  */
 export async function followDeployment(
   api: ApiClient,
   name: string,
-  { timeoutSeconds: waitS, progress: output }: FollowOptions,
+  options: FollowOptions,
 ): Promise<StackDetails> {
-  const deadlineMs = performance.now() + waitS * 1_000;
-  for (;;) {
-    const stack = await get<StackDetails>(api, pathOf(name));
-    for (const service of stack.Services) output.update(service.Name, progressLine(service));
-    const { State: state } = stack;
-    if (SETTLED.includes(state)) return stack;
-    const unsettled = stack.Services.filter((service) => !SETTLED.includes(service.State));
-    const progress = unsettled.map((service) => `  ${progressLine(service)}`).join("\n");
-    if (["failed", "paused", "rolled-back", "missing"].includes(state)) {
-      throw new ClusterError(
-        "failed-precondition",
-        `Stack ${name} did not converge:\n${progress}\nRun "shoal why <service>" for details, or "shoal stack rollback ${name}" to roll back`,
-      );
-    }
-    if (performance.now() > deadlineMs) {
-      throw new ClusterError(
-        "deadline",
-        `Timed out after ${waitS} s; the deployment of stack ${name} continues:\n${progress}\nRun "shoal why <service>" for details`,
-      );
-    }
-    await Bun.sleep(POLL_MS);
+  const { progress } = options;
+  const read = <T>(path: string) => readThroughOutage<T>(api, path, name, progress);
+  const poll = async () => {
+    const stack = await read<StackDetails>(pathOf(name));
+    for (const service of stack.Services) progress.update(service.Name, progressLine(service));
+    return stack;
+  };
+  const follower = { ...options, read, poll };
+  try {
+    const { stack, failure } = await waitForOutcome(follower);
+    if (!failure) return stack;
+    // Read the log first, because the rollback may delete the task.
+    const log = await taskLog(api, failure.TaskID);
+    throw failureError({
+      stack,
+      failure,
+      log,
+      ...(await waitForRollback(follower, stack, failure)),
+    });
+  } finally {
+    progress.end();
   }
 }
 
-function progressLine(service: StackDetails["Services"][number]): string {
-  const done = service.Completed > 0 ? `, ${service.Completed} completed` : "";
-  const reason = service.Reason === undefined ? "" : `: ${service.Reason}`;
-  return `${service.Name}  ${service.State}  ${service.Running}/${service.Desired}${done}${reason}`;
+async function waitForOutcome(
+  follower: Follower,
+): Promise<{ stack: StackDetails; failure?: Failure }> {
+  const { revision, timeoutSeconds, stableSeconds } = follower;
+  const startMs = performance.now();
+  const check = createStackCheck(follower.read, { timeoutSeconds, stableSeconds });
+  let wasDeploying = false;
+  for (; ; await Bun.sleep(POLL_MS)) {
+    const stack = await follower.poll();
+    const entry = revisionOf(stack, revision);
+    if (entry?.Failure) return { stack, failure: entry.Failure };
+    if (!entry || stack.Revision !== revision) {
+      throw new ClusterError(
+        "failed-precondition",
+        `Revision ${revision} of stack ${stack.Name} was replaced by revision ${stack.Revision} before this command could confirm it. Run "shoal stack show ${stack.Name}" for its state`,
+      );
+    }
+    const isUp = isSettled(stack.State);
+    if (entry.Supervision) {
+      if (entry.Outcome === "canary" && stack.State === "canary") return { stack };
+      wasDeploying = true;
+      if (performance.now() - startMs > waitLimitMs(entry.Supervision, timeoutSeconds, isUp)) {
+        throw timeoutError(stack, timeoutSeconds);
+      }
+      continue;
+    }
+    if (wasDeploying && isUp) return { stack };
+    // The leader does not supervise this revision: it is too old to do so, or the revision converged some time ago.
+    const verdict = await check(stack);
+    if (verdict.outcome === "deploying") continue;
+    if (verdict.outcome !== "failed") return { stack };
+    if (verdict.isTimeout) throw timeoutError(stack, timeoutSeconds);
+    const { message, service, taskId } = verdict.failure;
+    return {
+      stack,
+      failure: { Message: message, Service: service, ...(taskId && { TaskID: taskId }) },
+    };
+  }
+}
+
+function waitLimitMs(
+  { StableSeconds, TimeoutSeconds }: NonNullable<RevisionSummary["Supervision"]>,
+  timeoutSeconds: number,
+  isUp: boolean,
+): number {
+  if (TimeoutSeconds === undefined && !isUp) return timeoutSeconds * 1_000;
+  const stableMs = StableSeconds === undefined ? STABLE_DEFAULT_MS : StableSeconds * 1_000;
+  return timeoutSeconds * 1_000 + stableMs + VERDICT_MARGIN_MS;
+}
+
+/** Waits for the automatic rollback of the failed revision, if there is one, and describes its result. */
+async function waitForRollback(
+  follower: Follower,
+  failed: StackDetails,
+  failure: Failure,
+): Promise<{ final: StackDetails; rollback?: string; restored?: number }> {
+  const { revision, progress } = follower;
+  let stack = failed;
+  try {
+    const endMs = performance.now() + OUTAGE_MS_MAX;
+    while (revisionOf(stack, revision)?.Supervision && revisionOf(stack, revision)?.Failure) {
+      if (performance.now() > endMs)
+        return { final: stack, rollback: "The rollback has not started yet." };
+      await Bun.sleep(POLL_MS);
+      stack = await follower.poll();
+    }
+    const error = revisionOf(stack, revision)?.Failure?.RollbackError;
+    if (error !== undefined) {
+      return {
+        final: stack,
+        rollback: `Not rolled back: ${error}. Revision ${revision} stays in place.`,
+      };
+    }
+    const { Number: number, Repeats: restored } =
+      stack.Revisions.find(({ RollbackOf }) => RollbackOf === revision) ?? {};
+    if (number === undefined || restored === undefined) return { final: stack };
+    progress.log(
+      `Revision ${revision} failed: ${failure.Message}\nRolling back to revision ${restored}.`,
+    );
+    const timeoutSeconds = Math.max(follower.timeoutSeconds, PROGRESS_TIMEOUT_MS / 1_000);
+    const result = await waitForOutcome({ ...follower, revision: number, timeoutSeconds });
+    if (result.failure) {
+      return {
+        final: result.stack,
+        rollback: `The rollback to revision ${restored} also failed: ${result.failure.Message}`,
+      };
+    }
+    return {
+      final: result.stack,
+      restored,
+      rollback: `Rolled back to revision ${restored}, which is serving again as revision ${number}.`,
+    };
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    return { final: stack, rollback: `Cannot confirm the rollback: ${error.message}` };
+  }
+}
+
+function revisionOf(stack: StackDetails, number: number): RevisionSummary | undefined {
+  return stack.Revisions.find((revision) => revision.Number === number);
+}
+
+/** Sends a GET request, and retries it while the manager is unreachable or the cluster has no leader. */
+async function readThroughOutage<T>(
+  api: ApiClient,
+  path: string,
+  name: string,
+  progress: Progress,
+): Promise<T> {
+  const endMs = performance.now() + OUTAGE_MS_MAX;
+  for (let attempt = 1; ; attempt += 1) {
+    try {
+      return (await api.json(path)) as T;
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      const status = Number(error.details["status"]);
+      if (status === 404)
+        throw new ClusterError("not-found", `Stack ${name} was removed during its deployment`);
+      if (error.code !== "unavailable" && !(status >= 500)) throw error;
+      if (performance.now() > endMs) {
+        throw new ClusterError(
+          "unavailable",
+          `${error.message}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
+        );
+      }
+      if (attempt === 1)
+        progress.log(`Retrying for up to ${OUTAGE_MS_MAX / 1_000} s: ${error.message}`);
+      await Bun.sleep(2 * POLL_MS);
+    }
+  }
 }

@@ -1,12 +1,12 @@
 import type { StackModel } from "../../../core/objects/stack.ts";
-import type { RollbackRequestBody } from "../../api/routes/stack-request.ts";
+import type { RollbackRequestBody, StackRequestBody } from "../../api/routes/stack-request.ts";
 import type { PlanResponse, StackDetails, StackSummary } from "../../api/routes/stack-responses.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { registryAuths } from "./registry-auth.ts";
 import { ago, table } from "./table.ts";
 import { type FileFlags, buildRequest } from "./stack-files.ts";
-import { type WaitFlags, waitSecondsOf, waitForConvergence } from "./stack-wait.ts";
+import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";
 import { pathOf, get, send } from "./stack-api.ts";
 import { renderPlan } from "./plan-text.ts";
 
@@ -21,52 +21,58 @@ export async function planDeployment(
   flags: FileFlags & { json?: boolean },
 ): Promise<void> {
   const plan = await send<PlanResponse>(api, `${pathOf(name)}/plan`, "POST", buildRequest(flags));
-  if (flags.json === true) process.stdout.write(`${JSON.stringify(plan, null, 2)}\n`);
+  if (flags.json === true) printJson(plan);
   else print(renderPlan(plan));
 }
 
 export async function deployStack(
   api: ApiClient,
   name: string,
-  flags: FileFlags & WaitFlags & { token?: string },
+  flags: FileFlags & SubmitFlags & { token?: string },
 ): Promise<void> {
-  waitSecondsOf(flags);
-  const request = { ...buildRequest(flags), Token: flags.token ?? "" };
-  const plan = await send<PlanResponse>(api, pathOf(name), "PUT", request);
-  print(renderPlan(plan, true));
-  await waitForConvergence(api, name, plan.Revision, flags);
+  // Built at most once, because standard input can be read only once.
+  let request: StackRequestBody | undefined;
+  await submitAndFollow(api, name, flags, (settings) => {
+    request ??= { ...buildRequest(flags), Token: flags.token ?? "" };
+    return send<PlanResponse>(api, pathOf(name), "PUT", { ...request, ...settings });
+  });
 }
 
 export async function rollBackStack(
   api: ApiClient,
   name: string,
-  flags: WaitFlags & RollbackFlags,
+  flags: SubmitFlags & RollbackFlags,
 ): Promise<void> {
-  waitSecondsOf(flags);
   const query = new URLSearchParams({
     ...(flags.revision === undefined ? {} : { revision: flags.revision }),
     ...(flags.plan === true ? { plan: "1" } : {}),
   });
   const path = `${pathOf(name)}/rollback?${query.toString()}`;
-  const body: RollbackRequestBody =
-    flags.withRegistryAuth === true
-      ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
-      : {};
-  const plan = await send<PlanResponse>(api, path, "POST", body);
-  print(renderPlan(plan, flags.plan !== true));
-  if (flags.plan !== true) await waitForConvergence(api, name, plan.Revision, flags);
+  await submitAndFollow(api, name, flags, async (settings) => {
+    const body: RollbackRequestBody =
+      flags.withRegistryAuth === true
+        ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }
+        : {};
+    return send<PlanResponse>(api, path, "POST", { ...body, ...settings });
+  });
 }
 
-export async function listStacks(api: ApiClient): Promise<void> {
+export async function listStacks(api: ApiClient, flags: { json?: boolean } = {}): Promise<void> {
   const stacks = await get<StackSummary[]>(api, "/shoal/v1/stacks");
+  if (flags.json === true) return printJson(stacks);
   const rows = stacks.map((stack) => [
     stack.Name,
     String(stack.Revision),
     `${stack.SettledCount}/${stack.ServiceCount}`,
     stack.State,
     ago(stack.UpdatedAt, Date.now()),
+    outcomeText(stack),
   ]);
-  print(table(["NAME", "REVISION", "SERVICES", "STATE", "UPDATED"], rows));
+  print(table(["NAME", "REVISION", "SERVICES", "STATE", "UPDATED", "OUTCOME"], rows));
+}
+
+function outcomeText({ Outcome = "", RollbackOf }: StackSummary): string {
+  return RollbackOf === undefined ? Outcome : `${Outcome} (rollback of revision ${RollbackOf})`;
 }
 
 export async function showStack(
@@ -82,7 +88,7 @@ export async function showStack(
     return;
   }
   const stack = await get<StackDetails>(api, pathOf(name));
-  if (flags.json === true) process.stdout.write(`${JSON.stringify(stack, null, 2)}\n`);
+  if (flags.json === true) printJson(stack);
   else print(renderStack(stack, Date.now()));
 }
 
@@ -96,20 +102,18 @@ export async function removeStack(api: ApiClient, name: string): Promise<void> {
  *
  * If `revision` is not given, the manager chooses the revision, and this client cannot predict which one. The manager
  * also compares image digests, which the revisions' specs do not show. This function therefore collects the images of
- * each revision, from the newest back to the first one whose specs differ from the newest.
+ * each revision, from the newest back to the first converged one whose specs differ from the newest.
  */
 async function rollbackImages(api: ApiClient, name: string, revision?: string): Promise<string[]> {
-  const numbers = revision
-    ? [revision]
-    : (await get<StackDetails>(api, pathOf(name))).Revisions.map(
-        (entry) => entry.Number,
-      ).toReversed();
+  const entries: { Number: number | string; Outcome?: string }[] = revision
+    ? [{ Number: revision }]
+    : (await get<StackDetails>(api, pathOf(name))).Revisions.toReversed();
   const models: StackModel[] = [];
-  for (const number of numbers) {
+  for (const { Number: number, Outcome = "converged" } of entries) {
     const path = `${pathOf(name)}/revisions/${encodeURIComponent(number)}`;
     const { Model } = await get<{ Model: StackModel }>(api, path);
     models.push(Model);
-    if (!Bun.deepEquals(Model, models[0])) break;
+    if (Outcome === "converged" && !Bun.deepEquals(Model, models[0])) break;
   }
   return models.flatMap(({ services }) =>
     services.map((spec) => spec.TaskTemplate.ContainerSpec.Image),
@@ -131,6 +135,9 @@ export function renderStack(stack: StackDetails, nowMs: number): string {
     [
       index === 0 ? "current" : "",
       revision.Repeats === undefined ? "" : `same as revision ${revision.Repeats}`,
+      revision.RollbackOf === undefined ? "" : `rollback of revision ${revision.RollbackOf}`,
+      revision.Failure ? `failed: ${revision.Failure.Message}` : revision.Outcome,
+      revision.Failure?.RollbackError && `not rolled back: ${revision.Failure.RollbackError}`,
     ]
       .filter(Boolean)
       .join(", "),

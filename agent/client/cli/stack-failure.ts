@@ -1,0 +1,103 @@
+/** Explains a failed deployment: its cause, the failed task's last log lines, and the state that it left. */
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import type { RevisionSummary, StackDetails } from "../../api/routes/stack-responses.ts";
+import { isSettled } from "../../stacks/status.ts";
+import type { ApiClient } from "../api-client.ts";
+
+const LOG_LINES = 20;
+const LOG_LINE_LENGTH_MAX = 500;
+const LOG_TIMEOUT_MS = 10_000;
+const FRAME_HEADER_BYTES = 8;
+
+export type Failure = NonNullable<RevisionSummary["Failure"]>;
+export type TaskLog = { lines: string[]; problem?: string };
+/** The `details` of the error for a failed deployment, in the form that `--json` prints. */
+export type FailureDetails = {
+  Failure: Failure & { Log: string[] };
+  /** The revision that is serving again after an automatic rollback. */
+  RolledBackTo?: number;
+  Stack: StackDetails;
+};
+
+export function progressLine(service: StackDetails["Services"][number]): string {
+  const done = service.Completed > 0 ? `, ${service.Completed} completed` : "";
+  const reason = service.Reason === undefined ? "" : `: ${service.Reason}`;
+  return `${service.Name}  ${service.State}  ${service.Running}/${service.Desired}${done}${reason}`;
+}
+
+function unsettledLines(stack: StackDetails): string[] {
+  return stack.Services.filter(({ State }) => !isSettled(State)).map(
+    (service) => `  ${progressLine(service)}`,
+  );
+}
+
+export function timeoutError(stack: StackDetails, seconds: number): ClusterError {
+  const lines = [
+    `Timed out after ${seconds} s; the deployment of stack ${stack.Name} continues:`,
+    ...unsettledLines(stack),
+    'Run "shoal why <service>" for details',
+  ];
+  return new ClusterError("deadline", lines.join("\n"), { details: { Stack: stack } });
+}
+
+export function failureError(report: {
+  /** The stack when the failure was seen, and after the rollback. */
+  stack: StackDetails;
+  final: StackDetails;
+  failure: Failure;
+  log: TaskLog;
+  /** The result of the automatic rollback, if one was requested. */
+  rollback?: string;
+  restored?: number;
+}): ClusterError {
+  const { stack, final, failure, log, rollback, restored } = report;
+  const canRollBack = stack.Revisions.slice(0, -1).some(
+    ({ Outcome = "converged" }) => Outcome === "converged",
+  );
+  const hint = canRollBack ? `, or "shoal stack rollback ${stack.Name}" to roll back` : "";
+  const lines = [
+    `Stack ${stack.Name} did not converge:`,
+    // Once the rollback has begun, the services' states no longer describe the failure.
+    ...(stack.Outcome === "failed" || rollback === undefined ? unsettledLines(stack) : []),
+    `Cause: ${failure.Message}`,
+    ...(log.lines.length > 0 ? [`Last log lines of task ${failure.TaskID}:`] : []),
+    ...log.lines.map((line) => `  | ${line}`),
+    ...(log.problem === undefined
+      ? []
+      : [`Cannot read the log of task ${failure.TaskID}: ${log.problem}`]),
+    rollback ?? `Run "shoal why <service>" for details${hint}`,
+  ];
+  const details: FailureDetails = {
+    Failure: { ...failure, Log: log.lines },
+    ...(restored === undefined ? {} : { RolledBackTo: restored }),
+    Stack: final,
+  };
+  return new ClusterError("failed-precondition", lines.join("\n"), { details });
+}
+
+/** Reads a task's last log lines with the user's own permissions. The lines are untrusted text. */
+export async function taskLog(api: ApiClient, taskId: string | undefined): Promise<TaskLog> {
+  if (taskId === undefined) return { lines: [] };
+  const path = `/tasks/${encodeURIComponent(taskId)}/logs?stdout=1&stderr=1&tail=${LOG_LINES}`;
+  try {
+    const response = await api.request(path, { signal: AbortSignal.timeout(LOG_TIMEOUT_MS) });
+    const text = withoutFrames(Buffer.from(await response.arrayBuffer())).toString();
+    const lines = text.trimEnd() === "" ? [] : text.trimEnd().split(/\r?\n/);
+    return { lines: lines.slice(-LOG_LINES).map((line) => line.slice(0, LOG_LINE_LENGTH_MAX)) };
+  } catch (error) {
+    // A missing log must not hide the failure itself.
+    return { lines: [], problem: reasonOf(error) };
+  }
+}
+
+/** Removes the headers of Docker's multiplexed stream. The log of a task with a TTY has none. */
+function withoutFrames(bytes: Buffer): Buffer {
+  const payloads: Buffer[] = [];
+  let at = 0;
+  while (bytes.length - at >= FRAME_HEADER_BYTES && bytes.readUInt32LE(at) <= 3) {
+    const start = at + FRAME_HEADER_BYTES;
+    at = start + bytes.readUInt32BE(at + 4);
+    payloads.push(bytes.subarray(start, at));
+  }
+  return Buffer.concat([...payloads, bytes.subarray(at)]);
+}

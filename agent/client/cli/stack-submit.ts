@@ -1,0 +1,78 @@
+/** The common part of the commands that change a stack: the wait flags, the wait itself, and `--json`. */
+import { ClusterError } from "../../../core/errors.ts";
+import type { RollbackRequestBody } from "../../api/routes/stack-request.ts";
+import type { PlanResponse } from "../../api/routes/stack-responses.ts";
+import { PROGRESS_TIMEOUT_MS } from "../../rollout/verdict.ts";
+import type { ApiClient } from "../api-client.ts";
+import { renderPlan } from "./plan-text.ts";
+import { printError, printJson } from "./print.ts";
+import { createProgress } from "./progress.ts";
+import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+
+const TIMEOUT_SECONDS_MAX = 86_400;
+
+export type SubmitFlags = WaitFlags & {
+  json?: boolean;
+  plan?: boolean;
+  rollbackOnFailure?: boolean;
+};
+type Settings = Pick<RollbackRequestBody, "StableSeconds" | "TimeoutSeconds"> & {
+  OnFailure?: "rollback";
+};
+
+/** Sends a deployment with `submit`, prints its changes, and waits for its outcome. */
+export async function submitAndFollow(
+  api: ApiClient,
+  name: string,
+  flags: SubmitFlags,
+  submit: (settings: Settings) => Promise<PlanResponse>,
+): Promise<void> {
+  const isJson = flags.json === true;
+  const progress = createProgress(isJson ? process.stderr : process.stdout);
+  let result: object = { Name: name };
+  try {
+    const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
+    const plan = await submitCompatibly(submit, flags);
+    result = { ...result, Plan: plan };
+    progress.log(renderPlan(plan, flags.plan !== true));
+    if (flags.detach !== true && flags.plan !== true) {
+      const options = { revision: plan.Revision, timeoutSeconds, stableSeconds, progress };
+      result = { ...result, Stack: await followDeployment(api, name, options) };
+    }
+  } catch (error) {
+    if (isJson && error instanceof ClusterError) {
+      const { Failure, RolledBackTo, Stack } = error.details;
+      printJson({ ...result, Error: error.message, Failure, RolledBackTo, Stack });
+    }
+    throw error;
+  }
+  if (isJson) printJson(result);
+}
+
+/** Sends only the settings that differ from the leader's defaults, because older agents reject them. */
+async function submitCompatibly(
+  submit: (settings: Settings) => Promise<PlanResponse>,
+  flags: SubmitFlags,
+): Promise<PlanResponse> {
+  const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
+  const stable = stableSeconds === undefined ? {} : { StableSeconds: stableSeconds };
+  const timeout = { TimeoutSeconds: Math.min(timeoutSeconds, TIMEOUT_SECONDS_MAX) };
+  if (flags.rollbackOnFailure === true)
+    return submit({ ...stable, ...timeout, OnFailure: "rollback" });
+  // A shorter --timeout limits only this command's wait, and the deployment continues.
+  const settings = { ...stable, ...(timeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS && timeout) };
+  try {
+    return await submit(settings);
+  } catch (error) {
+    const isRejected =
+      error instanceof ClusterError &&
+      Object.keys(settings).some((key) => error.message.includes(key));
+    if (!isRejected) throw error;
+    if (flags.detach === true) {
+      printError(
+        "warning: this cluster does not supervise deployments yet, so --stable and --timeout have no effect with --detach",
+      );
+    }
+    return submit({});
+  }
+}
