@@ -71,7 +71,8 @@ export async function listStacks(api: ApiClient, flags: { json?: boolean } = {})
   print(table(["NAME", "REVISION", "SERVICES", "STATE", "UPDATED", "OUTCOME"], rows));
 }
 
-function outcomeText({ Outcome = "", RollbackOf }: StackSummary): string {
+function outcomeText({ Outcome, RollbackOf }: StackSummary): string {
+  if (Outcome === undefined) return "";
   return RollbackOf === undefined ? Outcome : `${Outcome} (rollback of revision ${RollbackOf})`;
 }
 
