@@ -94,7 +94,14 @@ export function planRetry(draft: Draft, name: string): void {
   const ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1;
   const forced = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ForceUpdate } };
   if (isPlanned) planned.set.spec = forced;
-  else propose(draft, updateAction(service, service.specVersion, forced, draft.tools.nowMs));
+  else
+    propose(
+      draft,
+      updateAction(view, service, forced, {
+        version: service.specVersion,
+        nowMs: draft.tools.nowMs,
+      }),
+    );
   change.action = "update";
   change.effect = "runs again, because it has failed";
 }
