@@ -30,6 +30,7 @@ import {
 } from "../specs/validate/validate.ts";
 import { resolveContainerOptions } from "../specs/options/container-options.ts";
 import { diffFields } from "./diff.ts";
+import { hiddenDataWarnings } from "./hidden-data.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
 import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
 
@@ -86,7 +87,7 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
   const current = scratch.view.serviceByName(fileSpec.Name);
   const before = draft.portDonors.get(fileSpec.Name) ?? current;
   if (before && before.spec.Labels?.[STACK_LABEL] !== draft.stack) throw ownershipConflict(draft);
-  const desired = desiredSpec(draft, fileSpec, before);
+  const desired = desiredSpec(draft, withCurrentReplicas(draft, fileSpec, before), before);
   const auth = deployment.authOf(desired);
   const sealed = before
     ? (sameAuth(tools.vault, before, auth) ??
@@ -116,6 +117,7 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
     return;
   }
   warn();
+  draft.warnings.push(...hiddenDataWarnings(before.spec, spec));
   // Base the update on `current` rather than `before`. `current` no longer lists the ports that moved to other
   // services, so a rollback cannot take those ports back.
   propose(
@@ -128,6 +130,22 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
     fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
     effect: describeUpdate(scratch.view, before, spec),
   });
+}
+
+/** Applies the stack's rule for a service whose file has no replica count. */
+function withCurrentReplicas(
+  draft: Draft,
+  spec: ServiceSpec,
+  before: Service | undefined,
+): ServiceSpec {
+  const Replicas = before?.spec.Mode.Replicated?.Replicas ?? 1;
+  const { Replicated } = spec.Mode;
+  if (!Replicated || Replicated.Replicas !== undefined || Replicas === 1) return spec;
+  if (draft.deployment.model.keepsReplicas) return { ...spec, Mode: { Replicated: { Replicas } } };
+  draft.warnings.push(
+    `service ${spec.Name} goes from ${Replicas} replicas to 1, because the file sets none: set deploy.replicas, or use shoal deploy, which keeps the current count`,
+  );
+  return spec;
 }
 
 /**

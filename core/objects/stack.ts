@@ -6,6 +6,8 @@ import type { ServiceSpec } from "./service.ts";
 export const STACK_LABEL = "com.docker.stack.namespace";
 /** The label with the ID of the stack that created an object. A stack removes only objects that carry its ID. */
 export const STACK_ID_LABEL = "shoal.stack.id";
+/** The label of a volume that replaces a relative bind mount. Its value is the path in the Compose project. */
+export const PROJECT_PATH_LABEL = "shoal.project.path";
 
 /**
  * A secret or config that a stack revision refers to by name. Its data is not part of the revision, and is stored only
@@ -26,6 +28,8 @@ export type StackModel = {
   configs: StackData[];
   /** The names of the networks, secrets and configs that the stack declares as `external`, which must already exist. */
   externals: { networks: string[]; secrets: string[]; configs: string[] };
+  /** True if a service without a replica count keeps its current count, instead of getting one replica. */
+  keepsReplicas?: true;
 };
 
 export type StackRevision = {

@@ -3,6 +3,7 @@ import type { Context } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { StackModel } from "../../../core/objects/stack.ts";
+import type { PathUse } from "../../stacks/compose/model.ts";
 import type { StackDeployment } from "../../stacks/plan-draft.ts";
 import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
@@ -14,14 +15,31 @@ import { parseFlag } from "../../specs/request/go-values.ts";
  * file counts as one value, because it is sent as a string.
  */
 const REQUEST_VALUES_MAX = 50_000;
+/** The maximum number of Compose files, including those that are included or extended. */
+const FILES_MAX = 200;
 const RESOLVE_MODES = ["always", "changed", "never"] as const;
 export type ResolveImage = (typeof RESOLVE_MODES)[number];
 
+const projectSchema = z.strictObject({
+  /** The names of the files to merge, in order. The default is all of `Files`. */
+  Files: z.array(z.string()).min(1).max(FILES_MAX).optional(),
+  Profiles: z.array(z.string()).default([]),
+  /** The sources of the relative bind mounts. Their files are in `Contents`. */
+  Paths: z
+    .record(
+      z.string(),
+      z.strictObject({
+        Type: z.enum(["file", "directory", "missing"]),
+        Files: z.array(z.strictObject({ Name: z.string(), IsExecutable: z.boolean() })),
+      }),
+    )
+    .default({}),
+});
 const requestSchema = z.strictObject({
   Files: z
     .array(z.strictObject({ Name: z.string(), Text: z.string() }))
     .min(1)
-    .max(50),
+    .max(FILES_MAX),
   Env: z.record(z.string(), z.string()).default({}),
   Contents: z.record(z.string(), z.base64()).default({}),
   Prune: z.boolean().default(true),
@@ -31,7 +49,7 @@ const requestSchema = z.strictObject({
   RegistryAuth: z.record(z.string(), z.string()).default({}),
 
   /** If present, the files are read as the Compose specification says, instead of as `docker stack` reads them. */
-  Project: z.strictObject({}).optional(),
+  Project: projectSchema.optional(),
   /** The pinned references of the images that were built for this deployment, by service key. */
   BuiltImages: z.record(z.string(), z.string()).default({}),
 
@@ -57,6 +75,12 @@ export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 export type StackRequestBody = z.input<typeof requestSchema>;
 export type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
+  /** The keys of the services that have a `build`. */
+  built?: string[];
+  /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */
+  builtBy?: Record<string, string>;
+  /** What the sources of a project's relative bind mounts became. */
+  paths?: PathUse[];
   /**
    * For a rollback, the image of each service in the revision being restored. If absent, images are resolved through
    * their registries.
@@ -113,11 +137,15 @@ export async function fromFiles(
   request: StackRequest,
 ): Promise<DesiredStack> {
   const files = request.Files.map(({ Name: name, Text: text }) => ({ name, text }));
-  const { model, warnings } = await deps.readCompose({
+  const { Project } = request;
+  const { model, warnings, builtBy, paths } = await deps.readCompose({
     stack,
     files,
     env: request.Env,
     contents: request.Contents,
+    ...(Project
+      ? { project: { ...Project, Files: Project.Files ?? files.map(({ name }) => name) } }
+      : {}),
   });
   const withoutData = <T extends { Data: string }>({ Data: _data, ...rest }: T) => rest;
   const dataOf = (list: readonly { Name: string; Data: string }[]) =>
@@ -133,6 +161,9 @@ export async function fromFiles(
     model: stored,
     data: { secrets: dataOf(model.secrets), configs: dataOf(model.configs) },
     warnings,
+    built: [...new Set(Object.values(builtBy))],
+    builtBy,
+    paths,
   };
 }
 

@@ -1,13 +1,12 @@
 /** Reads the files of `shoal stack deploy` and `shoal stack plan`. */
-import { existsSync, readFileSync } from "node:fs";
-import { homedir } from "node:os";
+import { existsSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
-import { ClusterError } from "../../../core/errors.ts";
 import type { StackRequestBody } from "../../api/routes/stack-request.ts";
 import { plainText } from "../../host/plain-text.ts";
 import { neededContents, neededImages } from "../../stacks/compose/compose.ts";
-import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
-import { parseEnvFile } from "./env-file.ts";
+import { parseEnvFile } from "../../stacks/compose/env-file.ts";
+import { lookupIn } from "../../stacks/compose/model.ts";
+import { localPath, readBytes, readText } from "../project/read-file.ts";
 import { registryAuths } from "./registry-auth.ts";
 
 export type FileFlags = {
@@ -31,7 +30,7 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
   const envFile = flags.envFile ?? join(dir, ".env");
   const isEnvFile = flags.envFile !== undefined || existsSync(envFile);
   const parsedEnv = isEnvFile
-    ? parseEnvFile(readText(envFile), { path: envFile, env: process.env })
+    ? parseEnvFile(readText(envFile), { path: envFile, env: lookupIn(process.env) })
     : { variables: {}, warnings: [] };
   for (const warning of parsedEnv.warnings) process.stderr.write(`${plainText(warning)}\n`);
   const env: Record<string, string> = {};
@@ -41,7 +40,7 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
   }
   const Contents: Record<string, string> = {};
   for (const path of neededContents({ files, env })) {
-    const found = resolve(dir, path.replace(/^~(?=\/)/, homedir()));
+    const found = localPath(dir, path);
     // Skip a missing file, which may be optional. If it is required, the manager reports the Compose file line that
     // names it.
     if (existsSync(found)) Contents[path] = readBytes(found).toString("base64");
@@ -56,18 +55,4 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
       ? { RegistryAuth: registryAuths(neededImages({ files, env })) }
       : {}),
   };
-}
-
-function readBytes(path: string): Buffer {
-  try {
-    return readFileSync(path);
-  } catch (error) {
-    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${String(error)}`);
-  }
-}
-
-function readText(path: string): string {
-  const text = decodeText(readBytes(path));
-  if (text !== undefined) return text;
-  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
 }

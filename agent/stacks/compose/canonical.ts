@@ -3,9 +3,11 @@
  * and volumes become maps. This runs before files are merged, so that either syntax can override the other. Values of
  * an unexpected type are left unchanged and reported later.
  */
+import { lookupIn } from "./model.ts";
 import {
   isNull,
   listNode,
+  mapChildren,
   mapNode,
   type Mapping,
   type Node,
@@ -21,8 +23,9 @@ import { expandVolume } from "./volumes.ts";
 const ITEMS_MAX = 2_000;
 
 type Expand = (report: Report, node: Node) => Node;
+type Fields = Readonly<Record<string, Expand>>;
 
-const SERVICE_VALUES: Readonly<Record<string, Expand>> = {
+const SERVICE_VALUES: Fields = {
   annotations: pairsToMap,
   cap_add: asList,
   cap_drop: asList,
@@ -46,8 +49,33 @@ const SERVICE_VALUES: Readonly<Record<string, Expand>> = {
   tmpfs: asList,
   volumes: (report, node) => mapItems(report, node, expandVolume),
 };
+/** The values that the Compose specification expands differently, or that only a project uses. */
+const PROJECT_SERVICE_VALUES: Fields = {
+  ...SERVICE_VALUES,
+  build: (report, node) =>
+    node.kind === "scalar"
+      ? textsNode(node, { context: node.text })
+      : expandFields(report, node, BUILD_VALUES),
+  // The list form states its condition, so that it overrides the condition of an earlier file.
+  depends_on: (report, node) =>
+    node.kind === "list"
+      ? mapChildren(namesToMap(report, node, "a service"), (item) =>
+          textsNode(item, { condition: "service_started", required: "true" }),
+        )
+      : node,
+  ports: (report, node) => mapItems(report, node, (_, item) => expandPort(report, item, true)),
+  volumes: (report, node) => mapItems(report, node, (_, item) => expandVolume(report, item, true)),
+};
+const BUILD_VALUES: Fields = {
+  additional_contexts: pairsToMap,
+  args: pairsToMap,
+  extra_hosts: hostsToList,
+  labels: pairsToMap,
+  secrets: (report, node) => mapItems(report, node, fileReference),
+  ssh: pairsToMap,
+};
 const LABELLED = { labels: pairsToMap, driver_opts: pairsToMap };
-const SECTION_VALUES: Readonly<Record<string, Readonly<Record<string, Expand>>>> = {
+const SECTION_VALUES: Readonly<Record<string, Fields>> = {
   services: SERVICE_VALUES,
   networks: LABELLED,
   volumes: LABELLED,
@@ -55,9 +83,13 @@ const SECTION_VALUES: Readonly<Record<string, Readonly<Record<string, Expand>>>>
   configs: LABELLED,
 };
 
-export function canonicalFile(report: Report, file: Mapping): Mapping {
+export function canonicalFile(report: Report, file: Mapping, isProject = false): Mapping {
+  const sections = {
+    ...SECTION_VALUES,
+    ...(isProject ? { services: PROJECT_SERVICE_VALUES } : {}),
+  };
   const entries = [...file.entries].map(([name, section]): [string, Node] => {
-    const fields = Object.hasOwn(SECTION_VALUES, name) ? SECTION_VALUES[name] : undefined;
+    const fields = lookupIn<Fields>(sections)(name);
     if (!fields || section.kind !== "map") return [name, section];
     const items = [...section.entries].map(([key, item]): [string, Node] => [
       key,
@@ -68,7 +100,7 @@ export function canonicalFile(report: Report, file: Mapping): Mapping {
   return mapNode(file, entries);
 }
 
-function expandFields(report: Report, node: Node, fields: Readonly<Record<string, Expand>>): Node {
+function expandFields(report: Report, node: Node, fields: Fields): Node {
   if (node.kind !== "map") return node;
   const entries = [...node.entries].map(([key, value]): [string, Node] => {
     const expand = Object.hasOwn(fields, key) ? fields[key] : undefined;
@@ -113,7 +145,7 @@ function namesToMap(report: Report, node: Node, description: string): Node {
 
 /** Wraps a single value in a list. */
 function asList(_report: Report, node: Node): Node {
-  return node.kind === "scalar" ? listNode(node, [node]) : node;
+  return node.kind === "scalar" ? listNode(node, [textNode(node, node.text)]) : node;
 }
 
 function mapItems(

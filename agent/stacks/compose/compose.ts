@@ -6,17 +6,21 @@
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { canonicalFile } from "./canonical.ts";
 import { type Context, type Declared, readDeclared } from "./context.ts";
-import { dataFiles, readData } from "./data.ts";
+import { type DataInputs, dataFiles, readData } from "./data.ts";
 import { checkStartOrder } from "./depends.ts";
 import { environmentFiles } from "./environment.ts";
 import { interpolateTree } from "./interpolate.ts";
 import { checkKeys } from "./keys.ts";
 import { mergeFiles } from "./merge.ts";
-import type { ComposeInput, ComposeResult, NetworkModel } from "./model.ts";
+import { type ComposeInput, type ComposeResult, lookupIn, type NetworkModel } from "./model.ts";
 import { DEFAULT_NETWORK, readNetwork } from "./networks.ts";
 import type { Mapping, Node } from "./node.ts";
 import { compareTexts } from "./order.ts";
-import { parseFile } from "./parse.ts";
+import { checkLength, parseFile } from "./parse.ts";
+import { adaptProject } from "./project-adapt.ts";
+import { replaceProjectBinds } from "./project-binds.ts";
+import { withClusterDefaults } from "./project-defaults.ts";
+import { type ProjectSources, readProjectFiles } from "./project-files.ts";
 import { child, readMap, readText } from "./read.ts";
 import {
   NUL,
@@ -30,7 +34,6 @@ import {
 } from "./report.ts";
 import { readService } from "./service.ts";
 
-const TEXT_LENGTH_MAX = 1024 * 1024;
 const SERVICES_MAX = 500;
 const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
 
@@ -40,16 +43,58 @@ const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
  * with its position, key, value and remedy.
  */
 export function composeToModel(input: ComposeInput): ComposeResult {
-  const report = newReport(input.files);
+  const { stack, files, project } = input;
+  const lookups = { env: lookupIn(input.env), contents: lookupIn(input.contents) };
+  const report = newReport(files);
+  if (project) {
+    checkInput(report, input);
+    const texts = new Map(files.map(({ name, text }) => [name, text]));
+    return projectToModel({
+      ...lookups,
+      stack,
+      files: project.Files,
+      profiles: project.Profiles,
+      text: (name) => texts.get(name),
+      path: lookupIn(project.Paths),
+    }).result;
+  }
   const file = readFiles(report, input);
   checkKeys(report, "file", file);
   const name = child(file, "name");
-  if (name && readText(report, name) !== input.stack) {
-    warn(report, name, `ignored: the stack is deployed under the name ${input.stack}`);
+  if (name && readText(report, name) !== stack) {
+    warn(report, name, `ignored: the stack is deployed under the name ${stack}`);
   }
-  const model = readModel(report, file, input);
+  const { model } = readModel({ ...lookups, report, stack, isProject: false }, file);
   throwProblems(report);
-  return { model, warnings: [...report.warnings] };
+  return { model, warnings: [...report.warnings], builtBy: {}, paths: [] };
+}
+
+/**
+ * Converts a project as the Compose specification reads it. The client calls this to learn which files and variables
+ * the manager will need. `merged` is the project's tree before it was adapted to a cluster.
+ * @throws {ClusterError} like composeToModel().
+ */
+export function projectToModel(sources: ProjectSources): {
+  result: ComposeResult;
+  merged: Mapping;
+} {
+  const { stack, env, contents } = sources;
+  const report = newReport(sources.files.map((name) => ({ name })));
+  const merged = readProjectFiles(report, sources);
+  checkServiceCount(report, child(merged, "services"));
+  const adapted = adaptProject(report, stack, merged);
+  const { file, paths } = replaceProjectBinds(report, sources, adapted.file);
+  checkKeys(report, "file", file);
+  const { model, dataName } = readModel({ report, stack, env, contents, isProject: true }, file);
+  throwProblems(report);
+  const services = model.services.map((spec) => withClusterDefaults(report, spec, model.services));
+  const result: ComposeResult = {
+    model: { ...model, services, keepsReplicas: true },
+    warnings: [...report.warnings],
+    builtBy: adapted.builtBy,
+    paths: paths((section, key) => dataName(section, key) ?? key),
+  };
+  return { result, merged };
 }
 
 /**
@@ -84,37 +129,45 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
   );
 }
 
-/**
- * Parses, interpolates, expands and merges the files. Invalid values are added to `report`.
- * @throws {ClusterError} with code `invalid-argument` if a file cannot be parsed.
- */
-function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
-  const length = files.reduce((sum, { text }) => sum + text.length, 0);
-  if (length > TEXT_LENGTH_MAX) {
-    const message = `The Compose files have ${length} characters, more than the limit of ${TEXT_LENGTH_MAX}: split the stack`;
-    reportProblem(report, undefined, message);
-    throwProblems(report);
-  }
+/** @throws {ClusterError} with code `invalid-argument` if the files are missing or too long, or a variable is invalid. */
+function checkInput(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): void {
+  checkLength(
+    report,
+    files.reduce((sum, { text }) => sum + text.length, 0),
+  );
   for (const [name, value] of Object.entries(env)) {
     if (value.includes(NUL)) reportProblem(report, undefined, `Variable ${name}: ${NUL_PROBLEM}`);
   }
   if (files.length === 0)
     reportProblem(report, undefined, "No Compose file was provided: specify at least one");
+  throwProblems(report);
+}
+
+/**
+ * Parses, interpolates, expands and merges the files as `docker stack deploy` does. Invalid values are added to
+ * `report`.
+ * @throws {ClusterError} with code `invalid-argument` if a file cannot be parsed.
+ */
+function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
+  checkInput(report, { files, env });
   const parsed = files.flatMap((file) => parseFile(report, file) ?? []);
   for (const file of parsed) checkServiceCount(report, child(file, "services"));
   throwProblems(report);
-  return mergeFiles(
-    parsed.map((file) => canonicalFile(report, interpolateTree(report, env, file))),
+  const expanded = parsed.map((file) =>
+    canonicalFile(report, interpolateTree(report, lookupIn(env), file)),
   );
+  return mergeFiles(report, expanded);
 }
 
 function sectionOf(report: Report, file: Mapping | undefined, name: string): Mapping | undefined {
   return readMap(report, child(file, name));
 }
 
-function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeResult["model"] {
-  const { stack, env, contents } = input;
-  const inputs = { report, stack, env, contents };
+function readModel(
+  inputs: DataInputs,
+  file: Mapping,
+): Pick<ComposeResult, "model"> & Pick<Context, "dataName"> {
+  const { report, stack } = inputs;
   const data = {
     secrets: readData(inputs, "secret", sectionOf(report, file, "secrets")),
     configs: readData(inputs, "config", sectionOf(report, file, "configs")),
@@ -146,7 +199,7 @@ function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeR
     if (network.isExternal) externalNetworks.add(network.name);
     else networks.push(readNetwork(context, network));
   }
-  return {
+  const model = {
     services,
     networks: byName(networks),
     externals: {
@@ -157,6 +210,7 @@ function readModel(report: Report, file: Mapping, input: ComposeInput): ComposeR
     secrets: byName(data.secrets.models),
     configs: byName(data.configs.models),
   };
+  return { model, dataName: context.dataName };
 }
 
 function readSection(

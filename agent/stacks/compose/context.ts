@@ -1,5 +1,5 @@
 /** State shared by the functions that convert the sections of a Compose file. */
-import type { ComposeInput } from "./model.ts";
+import type { Lookup } from "./model.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { child, readBoolean, readText } from "./read.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
@@ -12,7 +12,13 @@ export type Declared = {
   map: Mapping | undefined;
 };
 
-export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
+export type Context = {
+  stack: string;
+  env: Lookup;
+  /** Returns the base64 contents of a referenced file. */
+  contents: Lookup;
+  /** True for the Compose specification's reading, false for that of `docker stack deploy`. */
+  isProject: boolean;
   report: Report;
   /** The total size of the env_file and label_file contents read so far. */
   referencedFiles: { bytes: number };
@@ -21,7 +27,7 @@ export type Context = Pick<ComposeInput, "stack" | "env" | "contents"> & {
    * Returns the cluster-wide name of the secret or config with this key. If it is external, also records that it must
    * exist before the stack is deployed.
    */
-  dataName(section: "secrets" | "configs", key: string): string | undefined;
+  dataName: (section: "secrets" | "configs", key: string) => string | undefined;
 };
 
 /**

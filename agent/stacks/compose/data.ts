@@ -2,17 +2,17 @@
  * Converts secrets and configs. Their data is immutable, so each name includes a digest of the data. Changing the data
  * creates a new object, which triggers a rolling update of the services that use it.
  */
-import { createHash } from "node:crypto";
 import { type Context, readDeclared } from "./context.ts";
 import { checkKeys } from "./keys.ts";
 import type { DataModel } from "./model.ts";
+import { DATA_NAME_LENGTH_MAX, digestName } from "./names.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { compareTexts, stackLabels } from "./order.ts";
 import { child, readList, readMap, readText, readTextMap, readInteger } from "./read.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
 
-const DIGEST_LENGTH = 10;
-const NAME_LENGTH_MAX = 64;
+/** A secret or config cannot be empty, so an empty file is stored as a template that expands to nothing. */
+const EMPTY_FILE = { data: Buffer.from('{{""}}'), templating: "golang" };
 const MODE_DEFAULT = 0o444;
 const MODE_MAX = 0o7777;
 const SOURCES = ["file", "content", "environment"] as const;
@@ -23,11 +23,11 @@ export type DataSection = {
   models: DataModel[];
 };
 
-type Inputs = Pick<Context, "report" | "stack" | "env" | "contents">;
+export type DataInputs = Pick<Context, "report" | "stack" | "env" | "contents" | "isProject">;
 
 /** Converts the file's top-level `secrets` or `configs` section. */
 export function readData(
-  inputs: Inputs,
+  inputs: DataInputs,
   kind: "secret" | "config",
   section: Mapping | undefined,
 ): DataSection {
@@ -39,17 +39,20 @@ export function readData(
     if (map) checkKeys(report, kind, map);
     names.set(key, { name, isExternal });
     if (isExternal) continue;
-    const data = readContents(inputs, kind, node);
-    if (!data) continue;
-    const templating = readText(report, child(map, "template_driver"));
+    const contents = readContents(inputs, kind, node);
+    if (!contents) continue;
+    const { data, templating } =
+      inputs.isProject && contents.length === 0
+        ? EMPTY_FILE
+        : { data: contents, templating: readText(report, child(map, "template_driver")) };
     // An explicit `name:` is used unchanged, without a digest.
     const hasName = !isNull(child(map, "name"));
     const fullName = hasName ? name : digestName(name, data, templating);
-    if (fullName.length > NAME_LENGTH_MAX) {
+    if (fullName.length > DATA_NAME_LENGTH_MAX) {
       reportInvalidValue(
         report,
         node,
-        `the full name ${fullName} is longer than ${NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
+        `the full name ${fullName} is longer than ${DATA_NAME_LENGTH_MAX} characters: set a shorter one with \`name\``,
       );
     }
     names.set(key, { name: fullName, isExternal });
@@ -63,27 +66,8 @@ export function readData(
   return { names, models };
 }
 
-/**
- * Appends a digest of the data to the name. If the name must be truncated to fit, the full name is hashed with the
- * data, so that truncated names stay distinct.
- */
-function digestName(name: string, data: Buffer, templating: string | undefined): string {
-  const prefixLengthMax = NAME_LENGTH_MAX - DIGEST_LENGTH - 1;
-  if (name.length <= prefixLengthMax || name.length > NAME_LENGTH_MAX) {
-    return `${name}-${digestOf(data, templating)}`;
-  }
-  const dataWithName = Buffer.concat([data, Buffer.from(`\0${name}`)]);
-  return `${name.slice(0, prefixLengthMax)}-${digestOf(dataWithName, templating)}`;
-}
-
-function digestOf(data: Uint8Array, templating: string | undefined): string {
-  const hash = createHash("sha256").update(data);
-  if (templating) hash.update(`\0${templating}`);
-  return hash.digest("hex").slice(0, DIGEST_LENGTH);
-}
-
 function readContents(
-  { report, env, contents }: Inputs,
+  { report, env, contents }: DataInputs,
   kind: string,
   node: Node,
 ): Buffer | undefined {
@@ -113,11 +97,13 @@ function readContents(
   }
   if (source === "content") return Buffer.from(text);
   if (source === "environment") {
-    if (Object.hasOwn(env, text)) return Buffer.from(env[text] ?? "");
+    const variable = env(text);
+    if (variable !== undefined) return Buffer.from(variable);
     reportInvalidValue(report, value, "the environment variable is not set");
     return undefined;
   }
-  if (Object.hasOwn(contents, text)) return Buffer.from(contents[text] ?? "", "base64");
+  const base64 = contents(text);
+  if (base64 !== undefined) return Buffer.from(base64, "base64");
   reportInvalidValue(report, value, "the file does not exist, or the client did not send it");
   return undefined;
 }

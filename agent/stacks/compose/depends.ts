@@ -9,6 +9,7 @@ import {
 } from "../../../core/objects/start-order.ts";
 import { nearestName } from "../../specs/nearest-name.ts";
 import { checkKeys } from "./keys.ts";
+import { serviceName } from "./names.ts";
 import type { Mapping, Node } from "./node.ts";
 import { child, readBoolean, readMap, readEnum } from "./read.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
@@ -41,7 +42,10 @@ export function dependsOnLabel(
     const restart = child(map, "restart");
     if (restart && readBoolean(report, restart)) warn(report, restart, RESTART_WARNING);
     if (services.entries.has(key)) {
-      dependencies.push({ serviceName: `${stack}_${key}`, condition: CONDITIONS[conditionName] });
+      dependencies.push({
+        serviceName: serviceName(stack, key),
+        condition: CONDITIONS[conditionName],
+      });
     } else if (readBoolean(report, child(map, "required")) ?? true) {
       const suggestion = nearestName(key, [...services.entries.keys()]);
       const hint =
@@ -66,7 +70,7 @@ export function checkStartOrder(
 ): void {
   for (const [key, service] of services.entries) {
     const node = child(service, "depends_on");
-    const spec = specs.find(({ Name }) => Name === `${stack}_${key}`);
+    const spec = specs.find(({ Name }) => Name === serviceName(stack, key));
     if (!node || !spec) continue;
     const others = specs.filter((other) => other !== spec);
     const problem = dependencyProblem(spec, others);

@@ -1,11 +1,22 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
+import { ClusterError } from "../../../core/errors.ts";
 import { decodeText, INVALID_ENCODING } from "../text-file.ts";
 import type { Context } from "./context.ts";
+import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";
-import type { Node } from "./node.ts";
+import type { Lookup } from "./model.ts";
+import { type Node, withEntries } from "./node.ts";
 import { compareTexts } from "./order.ts";
-import { child, readBoolean, readList, readMap, readNullableMap, readText } from "./read.ts";
-import { NUL, NUL_PROBLEM, reportInvalidValue, type Report, warn } from "./report.ts";
+import {
+  child,
+  readBoolean,
+  readEnum,
+  readList,
+  readMap,
+  readNullableMap,
+  readText,
+} from "./read.ts";
+import { NUL, NUL_PROBLEM, newReport, reportInvalidValue, type Report, warn } from "./report.ts";
 
 type Variables = Map<string, string | null>;
 
@@ -15,32 +26,95 @@ type Variables = Map<string, string | null>;
  */
 export const REFERENCED_FILES_BYTES_MAX = 2 * 1024 * 1024;
 
-/**
- * Returns sorted `NAME=value` entries, or just `NAME` for a variable without a value. As in the Docker CLI, a missing
- * or empty value is filled in from the client's environment.
- * Source: docker/cli compose/loader, resolveEnvironment.
- */
+/** Returns sorted `NAME=value` entries, or just `NAME` for a variable without a value. */
 export function readEnvironment(context: Context, service: Node): string[] {
-  const { report, env } = context;
-  const result: Variables = new Map();
-  const add = (variables: Variables) => {
-    for (const [name, value] of variables) {
-      const usesClientValue = !value && Object.hasOwn(env, name);
-      result.set(name, usesClientValue ? (env[name] ?? "") : value);
-    }
+  const { report, env, isProject } = context;
+  const node = child(service, "environment");
+  const explicit: Variables = new Map();
+  for (const [name, value] of readNullableMap(report, node) ?? []) {
+    explicit.set(name, value ?? env(name) ?? null);
+  }
+  const variables: Variables = new Map();
+  const lookups = {
+    env: (name: string) => env(name) ?? explicit.get(name) ?? undefined,
+    earlier: (name: string) => variables.get(name) ?? undefined,
   };
   for (const item of readList(report, child(service, "env_file"))?.items ?? []) {
-    const file = readMap(report, item);
-    if (!file) continue;
-    checkKeys(report, "service.env_file[]", file);
-    const isRequired = readBoolean(report, child(file, "required")) ?? true;
-    const text = contentsOf(context, child(file, "path") ?? file, isRequired);
-    if (text !== undefined) add(parseLines(context, child(file, "path") ?? file, text));
+    for (const [name, value] of readEnvFile(context, item, lookups)) variables.set(name, value);
   }
-  add(readNullableMap(report, child(service, "environment")) ?? new Map());
-  return [...result]
-    .map(([name, value]) => (value === null ? name : `${name}=${value}`))
+  return [...new Map([...variables, ...explicit])]
+    .map(([name, value]) => {
+      if (value === null) return name;
+      if (isProject) return `${name}=${escapeTemplates(value)}`;
+      return `${name}=${value || fillEmpty(context, child(node, name) ?? service, name)}`;
+    })
     .sort(compareTexts);
+}
+
+/**
+ * Returns the client's value for a variable that is empty, as the Docker CLI does.
+ * Source: docker/cli compose/loader, resolveEnvironment.
+ */
+function fillEmpty({ report, env }: Context, node: Node, name: string): string {
+  const value = env(name) ?? "";
+  if (value !== "") {
+    const difference = `the empty variable ${name} takes its value from your environment or .env`;
+    warn(report, node, `${difference}; Compose and shoal deploy keep it empty`);
+  }
+  return value;
+}
+
+/** Compose has no templates, so `{{` is literal unless the value refers to the service, the node or the task. */
+function escapeTemplates(value: string): string {
+  const isTemplate =
+    /\{\{[^{}]*?(?<![\w)])\.(?:Service|Node|Task)\.(?:ID|Name|Labels|Hostname|Platform|Slot)\b/.test(
+      value,
+    );
+  return isTemplate ? value : value.replaceAll("{{", '{{"{{"}}');
+}
+
+type Lookups = { env: Lookup; earlier?: Lookup };
+
+function readEnvFile(context: Context, item: Node, lookups: Lookups): Variables {
+  const { report, isProject } = context;
+  const file = readMap(report, item);
+  if (!file) return new Map();
+  checkKeys(
+    report,
+    "service.env_file[]",
+    isProject ? withEntries(file, { format: undefined }) : file,
+  );
+  const node = child(file, "path") ?? file;
+  const text = contentsOf(context, node, readBoolean(report, child(file, "required")) ?? true);
+  if (text === undefined) return new Map();
+  if (isProject) {
+    const isRaw = readEnum(report, child(file, "format"), ["raw"]) !== undefined;
+    return isRaw ? parseLines(context, node, text) : parseAsCompose(report, node, text, lookups);
+  }
+  const variables = parseLines(context, node, text);
+  const inCompose = parseAsCompose(newReport(), node, text, lookups);
+  for (const [name, value] of variables) {
+    if (value === null || (inCompose.get(name) ?? value) === value) continue;
+    const difference = /^(["']).*\1$/.test(value)
+      ? `the quotes around the value of ${name} become part of the value: remove them from the file`
+      : `the value of ${name} is used literally; Compose and shoal deploy would expand variables and drop quotes, comments and surrounding spaces`;
+    warn(report, node, difference);
+  }
+  return variables;
+}
+
+function parseAsCompose(report: Report, node: Node, text: string, lookups: Lookups): Variables {
+  const path = readText(report, node) ?? "";
+  if (text.includes(NUL)) reportInvalidValue(report, node, `the file ${NUL_PROBLEM}`);
+  try {
+    const { variables, warnings } = parseEnvFile(text, { path, ...lookups });
+    for (const warning of warnings) report.warnings.add(warning);
+    return new Map(Object.entries(variables));
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    reportInvalidValue(report, node, error.message.replace(`Cannot read ${path}: `, ""));
+    return new Map();
+  }
 }
 
 /** Reads the labels from the files listed in `label_file`. */
@@ -48,8 +122,10 @@ export function readLabelFiles(context: Context, node: Node | undefined): Record
   const labels = new Map<string, string>();
   for (const item of readList(context.report, node)?.items ?? []) {
     const text = contentsOf(context, item, true);
-    for (const [name, value] of parseLines(context, item, text ?? ""))
-      labels.set(name, value ?? "");
+    const variables = context.isProject
+      ? parseAsCompose(context.report, item, text ?? "", { env: (name) => labels.get(name) })
+      : parseLines(context, item, text ?? "");
+    for (const [name, value] of variables) labels.set(name, value ?? "");
   }
   return Object.fromEntries(labels);
 }
@@ -57,12 +133,12 @@ export function readLabelFiles(context: Context, node: Node | undefined): Record
 function contentsOf(context: Context, node: Node, isRequired: boolean): string | undefined {
   const { report, contents, referencedFiles: namedFiles } = context;
   const path = readText(report, node);
-  if (path === undefined || !Object.hasOwn(contents, path)) {
+  const base64 = path === undefined ? undefined : contents(path);
+  if (base64 === undefined) {
     if (isRequired)
       reportInvalidValue(report, node, "the file does not exist, or the client did not send it");
     return undefined;
   }
-  const base64 = contents[path] ?? "";
   namedFiles.bytes += Buffer.byteLength(base64, "base64");
   if (namedFiles.bytes > REFERENCED_FILES_BYTES_MAX) {
     const problem = `env_file and label_file contents exceed ${REFERENCED_FILES_BYTES_MAX} bytes across all services`;
@@ -92,15 +168,8 @@ function parseLines({ report, env }: Context, node: Node, text: string): Variabl
     }
     if (line.includes(NUL))
       reportInvalidValue(report, node, `line ${index + 1} of the file ${NUL_PROBLEM}`);
-    if (value !== undefined && /^(["']).*\1$/.test(value)) {
-      warn(
-        report,
-        node,
-        `the quotes around the value of ${name} become part of the value: remove them from the file`,
-      );
-    }
-    if (value !== undefined) result.set(name, value);
-    else if (Object.hasOwn(env, name)) result.set(name, env[name] ?? "");
+    const resolved = value ?? env(name);
+    if (resolved !== undefined) result.set(name, resolved);
   }
   return result;
 }

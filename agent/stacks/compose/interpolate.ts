@@ -4,6 +4,7 @@
  *
  * Source: Compose specification, Interpolation.
  */
+import type { Lookup } from "./model.ts";
 import type { Mapping, Node } from "./node.ts";
 import { type Report, reportInvalidValue } from "./report.ts";
 
@@ -17,7 +18,8 @@ export type Interpolated = { text: string; unset: string[] } | { problem: string
 
 type Interpolation = {
   report: Report;
-  env: Readonly<Record<string, string>>;
+  env: Lookup;
+  isProject: boolean;
   /** How many characters of LENGTH_MAX are still available. */
   lengthLeft: number;
 };
@@ -25,10 +27,11 @@ type Interpolation = {
 /** Interpolates all string values in the tree, except in top-level extension sections (`x-…`). */
 export function interpolateTree(
   report: Report,
-  env: Readonly<Record<string, string>>,
+  env: Lookup,
   top: Mapping,
+  isProject = false,
 ): Mapping {
-  const state: Interpolation = { report, env, lengthLeft: LENGTH_MAX };
+  const state: Interpolation = { report, env, isProject, lengthLeft: LENGTH_MAX };
   const entries = [...top.entries].map(([key, node]): [string, Node] => [
     key,
     key.startsWith("x-") ? node : interpolateNode(state, node),
@@ -48,7 +51,10 @@ function interpolateNode(state: Interpolation, node: Node): Node {
     return { ...node, entries: new Map(entries) };
   }
   if (typeof node.value !== "string" || !node.value.includes("$")) return node;
-  const result = interpolate(node.value, state.env, state.lengthLeft);
+  const result = interpolate(node.value, state.env, {
+    lengthMax: state.lengthLeft,
+    isProject: state.isProject,
+  });
   if ("problem" in result) {
     reportInvalidValue(state.report, node, result.problem);
     return node;
@@ -60,15 +66,15 @@ function interpolateNode(state: Interpolation, node: Node): Node {
   return { ...node, value: result.text, text: result.text };
 }
 
-/** Interpolates a single string. */
+/** Interpolates a single string. `isProject` selects Compose's syntax, in which a `$` without a name is literal. */
 export function interpolate(
   text: string,
-  env: Readonly<Record<string, string>>,
-  lengthMax = LENGTH_MAX,
+  env: Lookup,
+  { lengthMax = LENGTH_MAX, isProject = false } = {},
 ): Interpolated {
   const unset = new Set<string>();
   try {
-    return { text: expand(text, { env, unset, lengthMax }, 0), unset: [...unset] };
+    return { text: expand(text, { env, unset, lengthMax, isProject }, 0), unset: [...unset] };
   } catch (error) {
     if (error instanceof InterpolationError) return { problem: error.message };
     throw error;
@@ -79,7 +85,8 @@ export function interpolate(
 class InterpolationError extends Error {}
 
 type Expansion = {
-  env: Readonly<Record<string, string>>;
+  env: Lookup;
+  isProject: boolean;
   unset: Set<string>;
   lengthMax: number;
   /**
@@ -93,7 +100,7 @@ type Expansion = {
 const HASH = /\$(?:\d\w*|apr1|g?y|argon2\w+)\$/;
 
 function expand(text: string, expansion: Expansion, depth: number): string {
-  const isHash = expansion.isDefault === true && HASH.test(text);
+  const isHash = expansion.isDefault === true && !expansion.isProject && HASH.test(text);
   if (depth > DEPTH_MAX)
     throw new InterpolationError(`variables are nested more than ${DEPTH_MAX} deep`);
   let out = "";
@@ -112,7 +119,7 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       continue;
     }
     if (rest.startsWith("{")) {
-      const end = closingBrace(rest);
+      const end = closingBrace(rest, expansion.isProject);
       if (end < 0)
         throw new InterpolationError("unclosed ${: add }, or write $$ for a literal dollar sign");
       out += expandBraced(rest.slice(1, end), expansion, depth);
@@ -120,8 +127,8 @@ function expand(text: string, expansion: Expansion, depth: number): string {
       continue;
     }
     const name = NAME.exec(rest)?.[0];
-    const isLiteral = name === undefined || (isHash && !Object.hasOwn(expansion.env, name));
-    if (expansion.isDefault && isLiteral) {
+    const isLiteral = name === undefined || (isHash && expansion.env(name) === undefined);
+    if ((expansion.isDefault || expansion.isProject) && isLiteral) {
       out += "$";
       continue;
     }
@@ -135,15 +142,18 @@ function expand(text: string, expansion: Expansion, depth: number): string {
   }
 }
 
-/** Returns the index of the brace that closes the brace at index 0, or -1. */
-function closingBrace(text: string): number {
+/**
+ * Returns the index of the brace that closes the brace at index 0, or -1. Compose also pairs up braces that
+ * follow no `$`, so that a default value can be JSON.
+ */
+function closingBrace(text: string, pairsAllBraces: boolean): number {
   let open = 0;
   for (let i = 0; i < text.length; i++) {
     if (text[i] === "$" && text[i + 1] === "$") i++;
-    else if (text[i] === "{" && (i === 0 || text[i - 1] === "$")) open++;
+    else if (text[i] === "{" && (i === 0 || pairsAllBraces || text[i - 1] === "$")) open++;
     else if (text[i] === "}" && --open === 0) return i;
   }
-  return -1;
+  return pairsAllBraces ? closingBrace(text, false) : -1;
 }
 
 function expandBraced(inner: string, expansion: Expansion, depth: number): string {
@@ -157,7 +167,7 @@ function expandBraced(inner: string, expansion: Expansion, depth: number): strin
     );
   }
   if (operator === undefined) return valueOf(name, expansion);
-  const value = Object.hasOwn(env, name) ? env[name] : undefined;
+  const value = env(name);
   const isSet = operator.startsWith(":") ? Boolean(value) : value !== undefined;
   const expandWord = () => expand(word, expansion, depth + 1);
   if (operator.endsWith("-")) {
@@ -171,7 +181,7 @@ function expandBraced(inner: string, expansion: Expansion, depth: number): strin
 }
 
 function valueOf(name: string, { env, unset }: Expansion): string {
-  const value = Object.hasOwn(env, name) ? env[name] : undefined;
+  const value = env(name);
   if (value === undefined) unset.add(name);
   return value ?? "";
 }

@@ -93,7 +93,10 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
     published: { to: "PublishedPort" },
     protocol: { to: "Protocol" },
     mode: { to: "PublishMode" },
-    host_ip: { warning: "the port is published on all addresses" },
+    host_ip: {
+      warning: "the port is published on all addresses",
+      inProject: "a port with a specific address is not published",
+    },
     name: { to: "Name" },
     app_protocol: { warning: "the value is only informational" },
   },
@@ -136,6 +139,7 @@ export const DEPLOY_SECTIONS: Readonly<Record<string, KeyRules>> = {
     required: { to: "if false, the file may be missing" },
     format: {
       warning: "the file is always read as literal KEY=value lines, as in docker stack deploy",
+      inProject: "`raw` reads literal KEY=value lines",
     },
   },
   "service.devices[]": {

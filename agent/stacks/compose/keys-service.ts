@@ -15,6 +15,7 @@ export const SERVICE_KEYS: KeyRules = {
   blkio_config: shoal("BlkioWeight, BlkioWeightDevice, BlkioDevice…"),
   build: {
     warning: "deploying a stack does not build images, so `image` is used",
+    inProject: "builds the image",
   },
   cap_add: container("CapabilityAdd"),
   cap_drop: container("CapabilityDrop"),
@@ -25,6 +26,7 @@ export const SERVICE_KEYS: KeyRules = {
   configs: container("Configs"),
   container_name: {
     warning: "containers are named after their tasks, because names must be unique",
+    inProject: "a DNS alias on the service's networks",
   },
   cpu_count: { warning: WINDOWS },
   cpu_percent: { warning: WINDOWS },
@@ -49,7 +51,10 @@ export const SERVICE_KEYS: KeyRules = {
   env_file: container("Env; `environment` takes precedence"),
   environment: container("Env"),
   expose: shoal("ExposedPorts"),
-  extends: { error: "not supported: use a YAML anchor (&a, <<: *a) or an override file" },
+  extends: {
+    error: "not supported: use shoal deploy, a YAML anchor (&a, <<: *a) or an override file",
+    inProject: "copies the settings of another service",
+  },
   external_links: { warning: BY_NAME },
   extra_hosts: container("Hosts"),
   gpus: shoal("DeviceRequests"),
@@ -62,7 +67,7 @@ export const SERVICE_KEYS: KeyRules = {
   isolation: container("Isolation"),
   label_file: container("Labels; `labels` takes precedence"),
   labels: container("Labels"),
-  links: { warning: BY_NAME },
+  links: { warning: BY_NAME, inProject: "a dependency, and a DNS alias of the linked service" },
   logging: { to: "LogDriver" },
   mac_address: shoal("MacAddress"),
   mem_limit: { to: "Resources.Limits.MemoryBytes, unless set in deploy.resources" },
@@ -83,7 +88,10 @@ export const SERVICE_KEYS: KeyRules = {
     warning: "lifecycle hooks are not supported: handle the stop signal in the container",
   },
   privileged: shoal("Privileged"),
-  profiles: { warning: "all services are deployed, regardless of profile" },
+  profiles: {
+    warning: "all services are deployed, regardless of profile",
+    inProject: "deploys the service only if one of its profiles is selected",
+  },
   provider: { error: "not supported: specify an `image` instead" },
   pull_policy: shoal("PullPolicy"),
   pull_refresh_after: { to: "no effect; the registry is checked whenever a task is prepared" },
@@ -109,6 +117,43 @@ export const SERVICE_KEYS: KeyRules = {
   userns_mode: shoal("UsernsMode"),
   uts: shoal("UTSMode"),
   volumes: container("Mounts; bind mounts with create_host_path or selinux become Shoal.Binds"),
-  volumes_from: shoal("VolumesFrom; only the form container:<name> is supported"),
+  volumes_from: shoal(
+    "VolumesFrom for container:<name>; in a project, a service's mounts are copied",
+  ),
   working_dir: container("Dir"),
+};
+
+const built = (field: string) => ({ to: `BuildSpec.${field}` });
+const NO_ATTESTATIONS = { warning: "the cluster stores no attestations" };
+const UNPRIVILEGED = {
+  error: "privileged builds are not supported: build and push the image, then set `image`",
+};
+
+/** The keys of `build`, which only `shoal deploy` reads. */
+export const BUILD_KEYS: KeyRules = {
+  additional_contexts: built("additionalContexts"),
+  args: built("args"),
+  cache_from: built("cacheFrom"),
+  cache_to: built("cacheTo"),
+  context: built("context"),
+  dockerfile: built("dockerfile"),
+  dockerfile_inline: built("dockerfileInline"),
+  entitlements: UNPRIVILEGED,
+  extra_hosts: built("extraHosts"),
+  isolation: { warning: WINDOWS },
+  labels: built("labels"),
+  network: built("network"),
+  no_cache: built("noCache"),
+  no_cache_filter: { warning: "the cache cannot be disabled for single stages: use no_cache" },
+  platforms: built("platforms"),
+  privileged: UNPRIVILEGED,
+  provenance: NO_ATTESTATIONS,
+  pull: built("pull"),
+  sbom: NO_ATTESTATIONS,
+  secrets: built("secrets"),
+  shm_size: built("shmSizeBytes"),
+  ssh: built("ssh"),
+  tags: { warning: "services refer to a built image by its content" },
+  target: built("target"),
+  ulimits: { warning: "the builder's default limits apply" },
 };

@@ -6,23 +6,34 @@ import type { Mapping } from "./node.ts";
 import { nearestName } from "../../specs/nearest-name.ts";
 import { type Report, reportInvalidKey, warn } from "./report.ts";
 import { DEPLOY_SECTIONS } from "./keys-deploy.ts";
-import { SERVICE_KEYS } from "./keys-service.ts";
+import { BUILD_KEYS, SERVICE_KEYS } from "./keys-service.ts";
 
-/** How a key is handled: mapped to the field described by `to`, ignored with a warning, or rejected with an error. */
-export type KeyRule = { to: string } | { warning: string } | { error: string };
+/**
+ * How a key is handled: mapped to the field described by `to`, ignored with a warning, or rejected with an error.
+ * `inProject` describes a key that `shoal deploy` applies, and removes, before this rule is checked.
+ */
+export type KeyRule = ({ to: string } | { warning: string } | { error: string }) & {
+  inProject?: string;
+};
 export type KeyRules = Readonly<Record<string, KeyRule>>;
 
 const CREATE = "POST /networks/create";
 
 const FILE_KEYS: KeyRules = {
   version: { to: "no effect" },
-  name: { to: "no effect; a warning if it differs from the stack's name" },
+  name: {
+    to: "no effect; a warning if it differs from the stack's name",
+    inProject: "the default name of the stack",
+  },
   services: { to: "services" },
   networks: { to: "networks; only networks that a service uses are created" },
   volumes: { to: "options for the mounts that use each volume" },
   secrets: { to: "secrets, created or external" },
   configs: { to: "configs, created or external" },
-  include: { error: "not supported: pass each file with -c (-c a.yml -c b.yml)" },
+  include: {
+    error: "not supported: use shoal deploy, or pass each file with -c (-c a.yml -c b.yml)",
+    inProject: "adds the services and resources of other local projects",
+  },
   models: { error: "not supported: run the model as a service" },
 };
 
@@ -47,6 +58,16 @@ export const KEY_SECTIONS: Readonly<Record<string, KeyRules>> = {
   file: FILE_KEYS,
   service: SERVICE_KEYS,
   ...DEPLOY_SECTIONS,
+  "service.build": BUILD_KEYS,
+  "service.extends": {
+    service: { to: "the service to copy" },
+    file: { to: "the file that defines it" },
+  },
+  "include[]": {
+    path: { to: "the files to merge and include" },
+    project_directory: { to: "the base of their relative paths" },
+    env_file: { to: "their default variables (default: .env)" },
+  },
   "service.depends_on.*": {
     condition: { to: "started, healthy or completed" },
     required: { to: "if false, a dependency on an undefined service is ignored" },

@@ -46,7 +46,41 @@ export type StackModel = {
   externals: { networks: string[]; secrets: string[]; configs: string[] };
   secrets: DataModel[];
   configs: DataModel[];
+  /** True if a service without a replica count keeps its current count. */
+  keepsReplicas?: true;
 };
+
+/** What the client found at the source of a relative bind mount. */
+export type ProjectPath = {
+  Type: "file" | "directory" | "missing";
+  /** The files to mount. Names are relative to the directory; a single file has the name "". */
+  Files: { Name: string; IsExecutable: boolean }[];
+};
+
+/** Selects the Compose specification's reading of the files. Paths are relative to the project directory. */
+export type ProjectInput = {
+  /** The names of the files to merge, in order. The other files are read through `include` and `extends`. */
+  Files: string[];
+  Profiles: string[];
+  Paths: Record<string, ProjectPath>;
+};
+
+/** Describes what the source of a relative bind mount became. */
+export type PathUse = {
+  Path: string;
+  /** The name of the volume that holds the directory, if any. */
+  Volume?: string;
+  /** The names of the configs and secrets that hold its files. */
+  Configs: string[];
+  Secrets: string[];
+};
+
+/** Returns a value by name, or undefined. The client's implementations record which values the files need. */
+export type Lookup<T = string> = (name: string) => T | undefined;
+
+export function lookupIn<T>(values: Readonly<Record<string, T | undefined>>): Lookup<T> {
+  return (name) => (Object.hasOwn(values, name) ? values[name] : undefined);
+}
 
 export type ComposeFile = { name: string; text: string };
 
@@ -58,6 +92,14 @@ export type ComposeInput = {
   env: Record<string, string>;
   /** The base64 contents of referenced files, keyed by the path as written in the Compose file. */
   contents: Record<string, string>;
+  /** If absent, the files are read as `docker stack deploy` reads them. */
+  project?: ProjectInput;
 };
 
-export type ComposeResult = { model: StackModel; warnings: string[] };
+export type ComposeResult = {
+  model: StackModel;
+  warnings: string[];
+  /** By service name, the key of the service whose `build` produces its image. */
+  builtBy: Record<string, string>;
+  paths: PathUse[];
+};

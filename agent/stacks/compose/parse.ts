@@ -16,10 +16,12 @@ import {
 } from "yaml";
 import type { ComposeFile } from "./model.ts";
 import type { Mapping, Node, SourcePosition } from "./node.ts";
-import { NUL, NUL_PROBLEM, type Report, reportProblem } from "./report.ts";
+import { NUL, NUL_PROBLEM, type Report, reportProblem, throwProblems } from "./report.ts";
 
+/** The maximum total length of a stack's Compose files. */
+const FILES_LENGTH_MAX = 1024 * 1024;
 const DEPTH_MAX = 60;
-const NODES_MAX = 200_000;
+export const NODES_MAX = 200_000;
 /** The maximum total length of a file's values. An aliased value counts once per use. */
 const TEXT_LENGTH_MAX = 8 * 1024 * 1024;
 /** Only the first few YAML errors are reported, because later errors are usually caused by the first. */
@@ -35,6 +37,14 @@ type Parsing = {
   /** True once a size limit has been exceeded, so that the error is reported only once and parsing stops. */
   isTooLarge: boolean;
 };
+
+/** @throws {ClusterError} with code `invalid-argument` if Compose files of this total length are too long to parse. */
+export function checkLength(report: Report, length: number): void {
+  if (length <= FILES_LENGTH_MAX) return;
+  const message = `The Compose files have ${length} characters, more than the limit of ${FILES_LENGTH_MAX}: split the stack`;
+  reportProblem(report, undefined, message);
+  throwProblems(report);
+}
 
 /** Returns the file's top-level map. If the file is invalid, reports the problem and returns `undefined`. */
 export function parseFile(report: Report, { name: file, text }: ComposeFile): Mapping | undefined {

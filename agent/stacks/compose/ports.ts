@@ -21,7 +21,7 @@ type PortRange = { first: number; count: number };
  * Expands a port entry into one long-syntax map per port. If a range is published for a single target, every port in
  * the range forwards to that target. Source: docker/cli, toServicePortConfigs.
  */
-export function expandPort(report: Report, node: Node): Node[] {
+export function expandPort(report: Report, node: Node, isProject = false): Node[] {
   if (node.kind === "map") return expandLong(report, node);
   if (node.kind === "list") {
     reportInvalidValue(report, node, GRAMMAR);
@@ -36,21 +36,24 @@ export function expandPort(report: Report, node: Node): Node[] {
     reportInvalidValue(report, node, GRAMMAR);
     return [];
   }
-  if (groups?.["ip"] !== undefined && !/^0\.0\.0\.0$|^\[::\]$/.test(groups["ip"])) {
-    warn(
-      report,
-      node,
-      `the address ${groups["ip"]} is ignored: the port is published on all addresses`,
-    );
+  const ip = groups?.["ip"] ?? "";
+  if (!isProject && !isAnyAddress(ip)) {
+    warn(report, node, `the address ${ip} is ignored: the port is published on all addresses`);
   }
   return range(Math.max(target.count, published?.count ?? 1)).map((i) =>
     textsNode(node, {
       mode: "ingress",
+      host_ip: isProject && ip !== "" ? ip : undefined,
       target: String(target.first + (target.count === 1 ? 0 : i)),
       published: published && published.first > 0 ? String(published.first + i) : undefined,
       protocol: (groups?.["protocol"] ?? "tcp").toLowerCase(),
     }),
   );
+}
+
+/** Reports whether a port's host IP stands for all addresses. */
+export function isAnyAddress(ip: string): boolean {
+  return ["", "0.0.0.0", "::", "[::]"].includes(ip);
 }
 
 function expandLong(report: Report, node: Mapping): Node[] {

@@ -18,6 +18,7 @@ import {
 import { dependsOnLabel } from "./depends.ts";
 import { readEnvironment, readLabelFiles } from "./environment.ts";
 import { checkKeys } from "./keys.ts";
+import { serviceName } from "./names.ts";
 import { readAttachments, readNetworkMode } from "./networks.ts";
 import { isNull, type Mapping, type Node } from "./node.ts";
 import { readOptions } from "./options.ts";
@@ -81,7 +82,7 @@ export function readService(
   const ports = readPorts(report, child(service, "ports"));
   const endpointMode = readEnum(report, child(deploy, "endpoint_mode"), ["vip", "dnsrr"]);
   const spec: ServiceSpec = {
-    Name: `${stack}_${key}`,
+    Name: serviceName(stack, key),
     Labels: stackLabels(stack, {
       ...dependsOnLabel(report, stack, services, child(service, "depends_on")),
       ...withSecretNames(context, readTextMap(report, child(deploy, "labels"))),
@@ -254,7 +255,7 @@ function readDns(report: Report, service: Mapping): ContainerSpec["DNSConfig"] |
 }
 
 /** Converts `host:address` entries to SwarmKit's `address host` format. */
-function readHosts(report: Report, node: Node | undefined): string[] {
+export function readHosts(report: Report, node: Node | undefined): string[] {
   return (readList(report, node)?.items ?? []).flatMap((item) => {
     const [, host, address] = /^([^:=]+)[:=](.+)$/.exec(readText(report, item) ?? "") ?? [];
     if (host !== undefined && address !== undefined) {

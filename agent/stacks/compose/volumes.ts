@@ -15,7 +15,7 @@ import {
   readInteger,
   readEnum,
 } from "./read.ts";
-import { type Report, reportInvalidValue } from "./report.ts";
+import { type Report, reportInvalidValue, warn } from "./report.ts";
 
 type Mount = Record<string, unknown>;
 
@@ -29,7 +29,7 @@ const CONSISTENCIES = ["consistent", "cached", "delegated"];
 const MODE_MAX = 0o7777;
 
 /** Expands `[source:]target[:options]` to the long syntax. Source: docker/cli compose/loader/volume.go. */
-export function expandVolume(report: Report, node: Node): Node[] {
+export function expandVolume(report: Report, node: Node, isProject = false): Node[] {
   if (node.kind !== "scalar") return [node];
   const [first = "", second, options = "", ...extra] = node.text.split(":");
   const target = second ?? first;
@@ -48,6 +48,11 @@ export function expandVolume(report: Report, node: Node): Node[] {
       if (typeof value === "string") long.entries.set(key, textNode(node, value));
       else long.entries.set(key, withFields(long.entries.get(key) ?? mapNode(node, []), value));
     }
+  }
+  // In Compose, the short syntax creates a missing directory.
+  if (isBind && isProject) {
+    const bind = long.entries.get("bind") ?? mapNode(node, []);
+    long.entries.set("bind", withFields(bind, { create_host_path: "true" }));
   }
   return [long];
 }
@@ -153,7 +158,15 @@ function readBind(
   const propagation = readEnum(report, child(bind, "propagation"), PROPAGATIONS);
   const selinux = readEnum(report, child(bind, "selinux"), ["z"]);
   const label = selinux && readText(report, child(bind, "selinux"));
-  if (readBoolean(report, child(bind, "create_host_path")) || label !== undefined) {
+  const createsPath = readBoolean(report, child(bind, "create_host_path"));
+  if (context.isProject && createsPath && label === undefined) {
+    const BindOptions = {
+      ...(propagation ? { Propagation: propagation } : {}),
+      CreateMountpoint: true,
+    };
+    return { ...parsed.mount, Source: source, BindOptions };
+  }
+  if (createsPath || label !== undefined) {
     const options = [parsed.isReadOnly ? "ro" : "", label ?? "", propagation ?? ""].filter(Boolean);
     return [source, parsed.target, ...(options.length > 0 ? [options.join(",")] : [])].join(":");
   }
@@ -168,10 +181,20 @@ function readBind(
  * Makes a bind mount's source path absolute. `~` expands to `HOME`. A relative path is resolved against `PWD`, which is
  * the directory of the first Compose file.
  */
-function absolutePath({ report, env }: Context, volume: Mapping, source: string): string {
-  if (/^~(?:\/|$)/.test(source) && env["HOME"]) return posix.join(env["HOME"], source.slice(1));
+function absolutePath(
+  { report, env, isProject }: Context,
+  volume: Mapping,
+  source: string,
+): string {
   if (source.startsWith("/")) return source;
-  const dir = env["PWD"];
+  const home = /^~(?:\/|$)/.test(source) ? env("HOME") : undefined;
+  if (home) {
+    const path = posix.join(home, source.slice(1));
+    if (isProject)
+      warn(report, volume, `${source} is the path ${path} on the node, not on this machine`);
+    return path;
+  }
+  const dir = env("PWD");
   if (source.startsWith("~") || !dir?.startsWith("/")) {
     reportInvalidValue(
       report,
@@ -180,7 +203,13 @@ function absolutePath({ report, env }: Context, volume: Mapping, source: string)
     );
     return source;
   }
-  return posix.resolve(dir, source);
+  const path = posix.resolve(dir, source);
+  warn(
+    report,
+    volume,
+    `${source} is the path ${path} on the node, and must exist there; shoal deploy would send its files and create its directories`,
+  );
+  return path;
 }
 
 function readVolumeMount(context: Context, volume: Mapping, mount: Mount, source: string): Mount {

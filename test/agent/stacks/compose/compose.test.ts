@@ -7,7 +7,7 @@ test.each([
   ["imagee: x", "a.yml:4:5: services.web.imagee: unknown key: did you mean image?"],
   ["hostnam: x", "a.yml:4:5: services.web.hostnam: unknown key: did you mean hostname?"],
   ["qqqqqqqq: x", "a.yml:4:5: services.web.qqqqqqqq: unknown key: remove it, or prefix it with x-"],
-  ["extends: b", "a.yml:4:5: services.web.extends: not supported: use a YAML anchor"],
+  ["extends: b", "a.yml:4:5: services.web.extends: not supported: use shoal deploy"],
   ["hostname: [a]", "a.yml:4:15: services.web.hostname: must be a string"],
   ["labels: a", 'services.web.labels is "a": must be a map (`key: value`)'],
   ["ports: 80", 'services.web.ports is "80": must be a list (`- value`)'],
@@ -117,7 +117,7 @@ test.each([
   ["version: '3'\n", "no services are defined: add a service under `services:`"],
   ["services:\n  a: nginx\n", 'services.a is "nginx": must be a map that includes `image`'],
   ["service:\n  a: {image: x}\n", "a.yml:1:1: service: unknown key: did you mean services?"],
-  ["include: [x]\n", "include: not supported: pass each file with -c"],
+  ["include: [x]\n", "include: not supported: use shoal deploy, or pass each file with -c"],
   [
     "services:\n  a b: {image: x}\n",
     "services.a b: a service name may contain only letters, digits",

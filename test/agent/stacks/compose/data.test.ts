@@ -82,9 +82,11 @@ test("environment overrides env_file, and empty variables come from the client",
     "F=called",
     "G=called",
   ]);
-  expect(compose(fileOf(lines), { contents, env }).warnings[0]).toContain(
-    "the quotes around the value of A become part of the value",
-  );
+  expect(compose(fileOf(lines), { contents, env }).warnings).toEqual([
+    expect.stringContaining("the value of B is used literally; Compose and shoal deploy would"),
+    expect.stringContaining("the quotes around the value of A become part of the value"),
+    expect.stringContaining("the empty variable G takes its value from your environment"),
+  ]);
 });
 
 test.each([
@@ -138,7 +140,7 @@ test.each([
   ],
   ["secrets: {a: {driver: x}}", "secrets.a.driver: secret drivers are not supported"],
   [
-    `configs: {a${"b".repeat(70)}: {content: x}}`,
+    `configs: {a: {name: ${"b".repeat(70)}, content: x}}`,
     "is longer than 64 characters: set a shorter one",
   ],
 ])("rejects %s", (top, problem) => {

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { interpolate } from "../../../../agent/stacks/compose/interpolate.ts";
+import { lookupIn } from "../../../../agent/stacks/compose/model.ts";
 import { ClusterError } from "../../../../core/errors.ts";
 import { compose, fileOf, problemsOf } from "./compose-of.ts";
 
@@ -31,7 +32,7 @@ test.each([
   ["${NONE:-$SET/${NONE}$}", "value/$"],
   ["${NONE:-www$NONE.example}", "www.example"],
 ])("the text %s becomes %j", (text, expected) => {
-  expect(interpolate(text, ENV)).toMatchObject({ text: expected });
+  expect(interpolate(text, lookupIn(ENV))).toMatchObject({ text: expected });
 });
 
 test.each([
@@ -42,11 +43,11 @@ test.each([
   ["${NONE?}", "the variable NONE is required"],
   ["${NONE:?see $SET}", "the variable NONE is required: see value"],
 ])("rejects the text %s", (text, problem) => {
-  expect(interpolate(text, ENV)).toEqual({ problem });
+  expect(interpolate(text, lookupIn(ENV))).toEqual({ problem });
 });
 
 test("Object.prototype members are not treated as variables", () => {
-  expect(interpolate("$constructor$toString", {})).toEqual({
+  expect(interpolate("$constructor$toString", lookupIn({}))).toEqual({
     text: "",
     unset: ["constructor", "toString"],
   });
@@ -70,7 +71,7 @@ test("any text is either interpolated or rejected with a message", () => {
   fc.assert(
     fc.property(fc.array(part, { maxLength: 20 }), (parts) => {
       const text = parts.join("");
-      const result = interpolate(text, ENV);
+      const result = interpolate(text, lookupIn(ENV));
       expect("text" in result || result.problem !== "").toBe(true);
       try {
         compose(fileOf(`hostname: ${JSON.stringify(text)}`), { env: ENV });

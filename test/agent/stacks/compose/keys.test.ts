@@ -13,10 +13,11 @@ function keyTable(): string[] {
   return Object.entries(KEY_SECTIONS).flatMap(([section, rules]) =>
     Object.entries(rules).map(([key, rule]) => {
       const path = section === "file" ? key : `${section}.${key}`;
-      if ("to" in rule) return `| \`${path}\` | → ${rule.to} |`;
+      const project = rule.inProject === undefined ? "" : `. In a project: ${rule.inProject}`;
+      if ("to" in rule) return `| \`${path}\` | → ${rule.to}${project} |`;
       return "warning" in rule
-        ? `| \`${path}\` | warning: ${rule.warning} |`
-        : `| \`${path}\` | **error**: ${rule.error} |`;
+        ? `| \`${path}\` | warning: ${rule.warning}${project} |`
+        : `| \`${path}\` | **error**: ${rule.error}${project} |`;
     }),
   );
 }

@@ -1,8 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { parseEnvFile } from "../../../../agent/client/cli/env-file.ts";
+import { parseEnvFile } from "../../../../agent/stacks/compose/env-file.ts";
+import { lookupIn } from "../../../../agent/stacks/compose/model.ts";
 
 const env = { HOME: "/users/me", USER: "me" };
-const parse = (text: string) => parseEnvFile(text, { path: ".env", env });
+const parse = (text: string) => parseEnvFile(text, { path: ".env", env: lookupIn(env) });
 
 describe("parseEnvFile()", () => {
   test.each([
@@ -46,10 +47,7 @@ describe("parseEnvFile()", () => {
   test.each([
     ["A=b\nB C=d", "line 2: expected NAME=value"],
     ["A=b\n\nB='hunter2", "line 3: the value of B has no closing '"],
-    [
-      "A=b\nB=hunter2$",
-      "line 2: B: $ must be followed by a variable name: write $$ for a literal dollar sign",
-    ],
+    ["A=b\nB=hunter2${", "line 2: B: unclosed ${: add }, or write $$ for a literal dollar sign"],
     ["A=b\n=hunter2", "line 2: expected NAME=value"],
   ])("rejects %j with its line number and without its value", (text, why) => {
     let message = "";

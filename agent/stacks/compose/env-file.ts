@@ -1,5 +1,5 @@
 /**
- * Parses `.env` files the way `docker compose` does, because users give the same file to both tools.
+ * Parses `.env` and `env_file` files the way `docker compose` does, because users give the same file to both tools.
  *
  * A line is NAME=value or NAME: value, with an optional `export`. A bare NAME takes its value from the environment. An
  * unquoted value ends at the end of the line or at ` #`. Single quotes are literal; double quotes allow escapes.
@@ -8,10 +8,13 @@
  * Source: compose-go, dotenv.
  */
 import { ClusterError } from "../../../core/errors.ts";
-import { interpolate } from "../../stacks/compose/interpolate.ts";
+import { interpolate } from "./interpolate.ts";
+import type { Lookup } from "./model.ts";
 
 export type EnvFile = { variables: Record<string, string>; warnings: string[] };
 
+/** The maximum total length of a file's values, which can double with each line that refers to the previous one. */
+const LENGTH_MAX = 8 * 1024 * 1024;
 /** Whitespace other than a newline. */
 const BLANK = "[\\t\\v\\f\\r \\u0085\\u00a0]";
 const NAME = new RegExp(
@@ -20,19 +23,18 @@ const NAME = new RegExp(
 );
 
 /**
- * Parses the text of a `.env` file.
+ * Parses the text of a `.env` file. `earlier` has the variables of the files that were read before this one.
  * @throws {ClusterError} with code `invalid-argument` if a line is invalid. The message gives the line number but no
  * values, because they may be passwords.
  */
 export function parseEnvFile(
   text: string,
-  { path, env }: { path: string; env: Readonly<Record<string, string | undefined>> },
+  { path, env, earlier }: { path: string; env: Lookup; earlier?: Lookup },
 ): EnvFile {
-  const environment = Object.fromEntries(
-    Object.entries(env).filter((entry): entry is [string, string] => entry[1] !== undefined),
-  );
   const variables = new Map<string, string>();
   const warnings = new Set<string>();
+  const lookup: Lookup = (name) => env(name) ?? variables.get(name) ?? earlier?.(name);
+  let lengthMax = LENGTH_MAX;
   let rest = text.replaceAll("\r\n", "\n");
   const fail = (reason: string): never => {
     const line = text.replaceAll("\r\n", "\n").slice(0, -rest.length).split("\n").length;
@@ -40,8 +42,9 @@ export function parseEnvFile(
   };
   const expand = (name: string, value: string): string => {
     if (!value.includes("$")) return value;
-    const result = interpolate(value, { ...Object.fromEntries(variables), ...environment });
+    const result = interpolate(value, lookup, { lengthMax, isProject: true });
     if ("problem" in result) return fail(`${name}: ${result.problem}`);
+    lengthMax -= result.text.length;
     for (const unset of result.unset) {
       warnings.add(`${path}: the variable ${unset} is not set; using an empty string`);
     }
@@ -59,7 +62,7 @@ export function parseEnvFile(
       );
     }
     const after = rest.slice(match[0].length);
-    let value = Object.hasOwn(environment, name) ? environment[name] : undefined;
+    let value = separator === undefined ? env(name) : undefined;
     let next = after;
     if (separator !== undefined) {
       const quote = after[0];

@@ -1,0 +1,119 @@
+/**
+ * Loads a Compose project from the client's disk. It runs the manager's converter and records every file and variable
+ * that the converter asks for, so the request holds exactly those.
+ */
+import { realpathSync, statSync } from "node:fs";
+import { relative } from "node:path";
+import { ClusterError } from "../../../core/errors.ts";
+import type { StackRequestBody } from "../../api/routes/stack-request.ts";
+import { readBuilds } from "../../stacks/compose/build.ts";
+import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import { projectToModel } from "../../stacks/compose/compose.ts";
+import type { Lookup, ProjectPath } from "../../stacks/compose/model.ts";
+import { isRemote } from "../../stacks/compose/project-paths.ts";
+import { newReport, throwProblems } from "../../stacks/compose/report.ts";
+import { bindSources, isInside } from "./bind-sources.ts";
+import { discover, projectName, type ProjectOptions, STANDARD_INPUT } from "./discover.ts";
+import { isFile, localPath, readBytes, readText } from "./read-file.ts";
+
+export type Project = {
+  name: string;
+  directory: string;
+  request: Pick<StackRequestBody, "Files" | "Env" | "Contents" | "Project">;
+  builds: BuildSpec[];
+  /** The images that come from registries. */
+  images: string[];
+  /** Warnings about the client's files. The plan has the warnings about their contents. */
+  warnings: string[];
+};
+
+/** @throws {ClusterError} with code `invalid-argument` if the project cannot be found, read or converted. */
+export function loadProject(options: ProjectOptions): Project {
+  const found = discover(options);
+  const { directory, warnings } = found;
+  if (!statSync(directory, { throwIfNoEntry: false })?.isDirectory()) {
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot read the project: the directory ${directory} does not exist`,
+    );
+  }
+  const files = found.files.map((path) =>
+    path === STANDARD_INPUT
+      ? { name: "standard input", text: readText("/dev/stdin") }
+      : { name: relative(directory, path), text: readText(path) },
+  );
+  const name = projectName(options.name, found, files);
+  const builtIn = new Map([
+    ["COMPOSE_PROJECT_NAME", name],
+    ["PWD", directory],
+  ]);
+  const env: Lookup = (variable) => builtIn.get(variable) ?? found.env(variable);
+  const ifFile = (read: (path: string) => string) => (path: string) => {
+    const local = localPath(directory, path);
+    if (!isFile(local)) return undefined;
+    if (isInside(directory, local) && !isInside(realpathSync(directory), realpathSync(local))) {
+      warnings.push(
+        `${path} is a symbolic link: sending ${realpathSync(local)}, which is outside the project`,
+      );
+    }
+    return read(local);
+  };
+
+  const texts = new Map(files.map((file) => [file.name, file.text]));
+  const variables = new Map<string, string>();
+  const contents = new Map<string, string>();
+  const paths = new Map<string, ProjectPath>();
+  const describe = bindSources({ directory, composeFile: found.files[0] ?? "", warnings });
+  const roots = { files: files.map((file) => file.name), profiles: found.profiles };
+  const { result, merged } = projectToModel({
+    ...roots,
+    stack: name,
+    env: recording(variables, env),
+    text: recording(texts, ifFile(readText)),
+    contents: recording(
+      contents,
+      ifFile((path) => readBytes(path).toString("base64")),
+    ),
+    path: (path, use) => paths.getOrInsertComputed(path, () => describe(path, use)),
+  });
+  const report = newReport(files);
+  const builds = readBuilds({ report, stack: name, env, file: merged });
+  throwProblems(report);
+  const pulled = result.model.services.filter(({ Name }) => !Object.hasOwn(result.builtBy, Name));
+  return {
+    name,
+    directory,
+    request: {
+      Files: [...texts].map(([Name, Text]) => ({ Name, Text })),
+      Env: Object.fromEntries(variables),
+      Contents: Object.fromEntries(contents),
+      Project: { Files: roots.files, Profiles: roots.profiles, Paths: Object.fromEntries(paths) },
+    },
+    builds: builds.map((build) => withAbsolutePaths(directory, build)),
+    images: [...new Set(pulled.map((spec) => spec.TaskTemplate.ContainerSpec.Image))],
+    warnings: [...new Set([...warnings, ...report.warnings])],
+  };
+}
+
+/** Wraps a lookup so that it stores its results in `record`, and answers from there if it can. */
+function recording(record: Map<string, string>, lookup: Lookup): Lookup {
+  return (name) => {
+    const value = record.get(name) ?? lookup(name);
+    if (value !== undefined) record.set(name, value);
+    return value;
+  };
+}
+
+function withAbsolutePaths(directory: string, build: BuildSpec): BuildSpec {
+  const absolute = (path: string) => (isRemote(path) ? path : localPath(directory, path));
+  const contexts = Object.entries(build.additionalContexts);
+  return {
+    ...build,
+    context: absolute(build.context),
+    additionalContexts: Object.fromEntries(contexts.map(([name, path]) => [name, absolute(path)])),
+    secrets: build.secrets.map((secret) =>
+      secret.file === undefined ? secret : { ...secret, file: localPath(directory, secret.file) },
+    ),
+    ssh: build.ssh.map((entry) => entry.replace(/(?<==).+/, (path) => localPath(directory, path))),
+  };
+}

@@ -1,0 +1,53 @@
+/** Reads the local files that a Compose project or stack refers to. */
+import { closeSync, openSync, readSync, statSync } from "node:fs";
+import { homedir } from "node:os";
+import { resolve } from "node:path";
+import { ClusterError } from "../../../core/errors.ts";
+import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
+
+/** No request can hold a larger file. The limit also ends the reading of a device or pipe that has no end. */
+const FILE_BYTES_MAX = 16 * 1024 * 1024;
+
+/** Resolves a path from a Compose file, in which `~` is the user's home directory. */
+export function localPath(directory: string, path: string): string {
+  return resolve(directory, path.replace(/^~(?=\/|$)/, homedir()));
+}
+
+export function isFile(path: string): boolean {
+  try {
+    return !statSync(path).isDirectory();
+  } catch {
+    return false;
+  }
+}
+
+/** @throws {ClusterError} with code `invalid-argument` if the file cannot be read or is too large. */
+export function readBytes(path: string): Buffer {
+  const chunks: Buffer[] = [];
+  let descriptor: number | undefined;
+  try {
+    descriptor = openSync(path, "r");
+    for (let size = 0; size <= FILE_BYTES_MAX; ) {
+      const chunk = Buffer.allocUnsafe(64 * 1024);
+      const count = readSync(descriptor, chunk);
+      if (count === 0) return Buffer.concat(chunks);
+      chunks.push(chunk.subarray(0, count));
+      size += count;
+    }
+  } catch (error) {
+    throw new ClusterError("invalid-argument", `Cannot read ${path}: ${String(error)}`);
+  } finally {
+    if (descriptor !== undefined) closeSync(descriptor);
+  }
+  throw new ClusterError(
+    "invalid-argument",
+    `Cannot read ${path}: it has more than ${FILE_BYTES_MAX} bytes`,
+  );
+}
+
+/** @throws {ClusterError} with code `invalid-argument` if the file cannot be read or is not text. */
+export function readText(path: string): string {
+  const text = decodeText(readBytes(path));
+  if (text !== undefined) return text;
+  throw new ClusterError("invalid-argument", `Cannot read ${path}: ${INVALID_ENCODING}`);
+}

@@ -1,0 +1,45 @@
+/**
+ * Warns if an update cuts a service off from data that it wrote to a relative bind mount. What such a mount becomes
+ * depends on the client's disk, so it can change although the Compose file has not.
+ */
+import { posix } from "node:path";
+import type { Labels } from "../../core/objects/object-meta.ts";
+import type { ServiceSpec } from "../../core/objects/service.ts";
+import { PROJECT_PATH_LABEL } from "../../core/objects/stack.ts";
+
+type Mount = { Source?: string; Target?: string; VolumeOptions?: { Labels?: Labels } };
+const TARGETS_SHOWN_MAX = 3;
+
+export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
+  const known = new Set(targetsOf(before));
+  const added = targetsOf(after).filter((target) => !known.has(target));
+  return mountsOf(before).flatMap(({ Source, VolumeOptions }) => {
+    const path = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
+    if (path === undefined) return [];
+    const kept = mountsOf(after).find((mount) => mount.Source === Source);
+    if (!kept) {
+      return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
+    }
+    const hiding = added.filter((target) => target.startsWith(`${kept.Target}/`));
+    if (hiding.length === 0) return [];
+    const more =
+      hiding.length > TARGETS_SHOWN_MAX ? ` and ${hiding.length - TARGETS_SHOWN_MAX} more` : "";
+    return `service ${after.Name}: new mounts at ${hiding.slice(0, TARGETS_SHOWN_MAX).join(", ")}${more} hide any data that the volume of ${path} has at these paths`;
+  });
+}
+
+function mountsOf(spec: ServiceSpec): Mount[] {
+  return spec.TaskTemplate.ContainerSpec.Mounts ?? [];
+}
+
+function targetsOf(spec: ServiceSpec): string[] {
+  const { Configs = [], Secrets = [] } = spec.TaskTemplate.ContainerSpec;
+  // The cast is safe because the request schema has checked the references.
+  const nameOf = ({ File }: Record<string, unknown>) =>
+    (File as { Name?: string } | undefined)?.Name ?? "";
+  return [
+    ...mountsOf(spec).map(({ Target = "" }) => Target),
+    ...Configs.map((config) => posix.resolve("/", nameOf(config))),
+    ...Secrets.map((secret) => posix.resolve("/run/secrets", nameOf(secret))),
+  ];
+}
