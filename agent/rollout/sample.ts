@@ -72,7 +72,10 @@ function taskFacts(
     .sort((a, b) => a.status.atMs - b.status.atMs);
   const exits = failures.filter(isCurrent);
   const hasNewTasks = running.some(({ version }) => version > sinceIndex);
+  const { Image, Command = [], Args = [], Env = [] } = spec.TaskTemplate.ContainerSpec;
   return {
+    // The Docker CLI adds the default tag and reorders lists when it only scales or labels a service.
+    version: JSON.stringify([Image.replace(/:latest(?=@|$)/, ""), Command, Args, Env.toSorted()]),
     upTasks: [...running, ...current.filter(isFinished)].map(
       ({ id, status }) => `${id}/${status.startedAgain?.count ?? 0}`,
     ),

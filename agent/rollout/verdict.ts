@@ -24,6 +24,8 @@ export type ServiceSample = {
   reason?: string | undefined;
   running: number;
   desired: number;
+  /** Identifies the image, command and environment, so that a change by another client is noticed. */
+  version?: string;
   /** Identifies the up-to-date tasks that run or have finished. A restart changes it, even between two samples. */
   upTasks: string[];
   /** The service's own monitor period if this deployment has started tasks of it, otherwise 0. */
@@ -45,6 +47,7 @@ export type Settings = {
 };
 
 type ServiceHistory = {
+  version: string | undefined;
   upKey: string;
   upSinceMs: number;
   upCountMax: number;
@@ -62,7 +65,7 @@ export const NO_HISTORY: History = { services: new Map(), progressAtMs: 0 };
 
 export type Verdict =
   | { outcome: "deploying" | "canary" | "converged" }
-  | { outcome: "failed"; failure: DeploymentFailure; isTimeout?: true };
+  | { outcome: "failed"; failure: DeploymentFailure; isTimeout?: true; isOverridden?: true };
 
 /** Judges the samples taken `elapsedMs` after the start. Pass the returned history to the next call. */
 export function judge(
@@ -73,7 +76,7 @@ export function judge(
 ): { history: History; verdict: Verdict } {
   const services = new Map<string, ServiceHistory>();
   let { progressAtMs } = before;
-  let crash: Verdict | undefined;
+  let failure: Verdict | undefined;
   let isStable = true;
   // While a healthy service is still starting, the others may be exiting only because they need it.
   const launching = samples.filter(
@@ -86,10 +89,24 @@ export function judge(
     const { history, loop } = track(previous, sample, elapsedMs, isExcused);
     if (history.upCountMax > (previous?.upCountMax ?? 0)) progressAtMs = elapsedMs;
     if (loop)
-      crash ??= failed(sample, `keeps exiting (${loop.count} times): ${loop.reason}`, loop.taskId);
+      failure ??= failed(
+        sample,
+        `keeps exiting (${loop.count} times): ${loop.reason}`,
+        loop.taskId,
+      );
+    if (history.version !== sample.version) {
+      // The revision is no longer what runs, so it must not be recorded as converged.
+      failure ??= {
+        ...failed(
+          { ...sample, suspectId: undefined },
+          "was updated by another command during the deployment",
+        ),
+        isOverridden: true,
+      };
+    }
     const [exit] = sample.exits;
     if (exit && sample.isCanary && settings.isWaiting === true) {
-      crash ??= failed(sample, `lost a canary task: ${exit.reason}`, exit.taskId);
+      failure ??= failed(sample, `lost a canary task: ${exit.reason}`, exit.taskId);
     }
     const isUp =
       isSettled(sample.state) && elapsedMs - history.upSinceMs >= stablePeriodMs(sample, settings);
@@ -97,7 +114,7 @@ export function judge(
     isStable &&= isUp;
   }
   const history = { services, progressAtMs };
-  const verdict = brokenVerdict(samples) ?? crash;
+  const verdict = brokenVerdict(samples) ?? failure;
   if (verdict) return { history, verdict };
   if (isStable) {
     const isCanary = samples.some(({ state }) => state === "canary");
@@ -134,6 +151,7 @@ function track(
       loop = { ...exit, count: count + 1 };
   }
   const history: ServiceHistory = {
+    version: previous ? previous.version : sample.version,
     upKey,
     upSinceMs: previous?.upKey === upKey && fresh.length === 0 ? previous.upSinceMs : elapsedMs,
     upCountMax: Math.max(previous?.upCountMax ?? 0, sample.upTasks.length),

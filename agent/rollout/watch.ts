@@ -18,7 +18,7 @@ import type { PlanTools } from "../stacks/plan-draft.ts";
 import { restoring } from "../stacks/plan-recovery.ts";
 import { planStack } from "../stacks/plan.ts";
 import { sampleStack } from "./sample.ts";
-import { judge, NO_HISTORY, type ServiceSample } from "./verdict.ts";
+import { judge, NO_HISTORY, type ServiceSample, type Verdict } from "./verdict.ts";
 
 /** How long a rollback that deletes the failed task waits, so that a client can still read the task's log. */
 export const LOG_GRACE_MS = 3_000;
@@ -38,7 +38,7 @@ export function createWatch(stack: Stack): Watch {
   let samples: ServiceSample[] | undefined;
   let exited: Task[] = [];
   /** A failure stays decided while its proposal is retried, although the exit that proved it is no longer new. */
-  let failure: DeploymentFailure | undefined;
+  let failed: Extract<Verdict, { outcome: "failed" }> | undefined;
   return {
     notice: (task) => {
       samples = undefined;
@@ -61,9 +61,10 @@ export function createWatch(stack: Stack): Watch {
       const result = judge(history, samples, elapsedMs, { ...supervision, isWaiting });
       const { verdict } = result;
       history = result.history;
-      if (verdict.outcome === "failed") failure ??= verdict.failure;
-      if (failure) {
-        const rest = supervision.onFailure === "rollback" ? revision : ended;
+      if (verdict.outcome === "failed") failed ??= verdict;
+      if (failed) {
+        const { failure, isOverridden } = failed;
+        const rest = supervision.onFailure === "rollback" && !isOverridden ? revision : ended;
         return [record(stack, { ...rest, outcome: "failed", failure })];
       }
       const isPromoted = isWaiting && !samples.some(({ isCanary }) => isCanary);

@@ -41,17 +41,44 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
   }
 }
 
-/** Plans a service of a restored revision. It keeps the labels that users have added, and a job does not run again. */
-export function planRestoredService(draft: Draft, stack: Stack, spec: ServiceSpec): void {
+/** Plans a service, so that it recovers from an earlier failure. A rollback keeps the labels that users have added. */
+export function planServiceWithRecovery(
+  draft: Draft,
+  stack: Stack | undefined,
+  spec: ServiceSpec,
+): void {
   const { view } = draft.scratch;
-  const current = view.serviceByName(spec.Name);
-  const keepsRun = current !== undefined && mayKeepRun(view, stack, current);
-  planService(draft, { ...spec, Labels: { ...manualLabels(stack, current), ...spec.Labels } });
-  const [action, change] = [draft.actions.at(-1), draft.changes.at(-1)];
-  if (!keepsRun || action?.type !== "update" || action.table !== "service") return;
-  if (action.id !== current.id || !action.set.jobStatus || !change) return;
-  delete action.set.jobStatus;
-  change.effect = "the job does not run again";
+  const before = view.serviceByName(spec.Name);
+  const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
+  const actionCount = draft.actions.length;
+  planService(
+    draft,
+    isRollback ? { ...spec, Labels: { ...manualLabels(stack, before), ...spec.Labels } } : spec,
+  );
+  const after = view.serviceByName(spec.Name);
+  const change = draft.changes.at(-1);
+  if (!before || !after || !change) return;
+  const planned = draft.actions[actionCount];
+  const update = planned?.type === "update" && planned.table === "service" ? planned : undefined;
+  if (update?.set.jobStatus && isRollback && mayKeepRun(view, stack, before)) {
+    delete update.set.jobStatus;
+    change.effect = "the job does not run again";
+  } else if (statusOf(view, after).state === "failed" && !draft.portDonors.has(spec.Name)) {
+    // As `docker service update --force` does. Otherwise no later deployment of the stack could converge.
+    const { TaskTemplate } = after.spec;
+    const ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
+    const forced = { ...after.spec, TaskTemplate: { ...TaskTemplate, ForceUpdate } };
+    draft.actions[actionCount] = updateAction(view, before, forced, {
+      version: before.specVersion,
+      nowMs: draft.tools.nowMs,
+    });
+    change.action = "update";
+    change.effect = "runs again, because it has failed";
+  } else if (update?.set.updateStatus?.state === "rollback_started") {
+    // The service is rolling back to the tasks that this deployment wants, which must not count as its failure.
+    delete update.set.updateStatus;
+    update.unset = [...(update.unset ?? []), "updateStatus"];
+  }
 }
 
 /** Returns the service's labels that no stored revision sets. */
@@ -73,35 +100,4 @@ function mayKeepRun(view: ClusterView, stack: Stack, job: Service): boolean {
   if (hasCompleted(job, view)) return true;
   const isCause = stack.revisions.at(-1)?.failure?.service === job.spec.Name;
   return !isCause && lastRun(job, view.tasksByService(job.id)).some(isTaskAlive);
-}
-
-/**
- * Restarts an unchanged service or job that has failed for good, as `docker service update --force` does. Otherwise no
- * later deployment of the stack could converge.
- */
-export function planRetry(draft: Draft, name: string): void {
-  const { view } = draft.scratch;
-  const service = view.serviceByName(name);
-  const change = draft.changes.at(-1);
-  if (!service || !change || draft.portDonors.has(name)) return;
-  const isFailed = () => statusOf(view, service).state === "failed";
-  // The plan may have updated the service without replacing its tasks, or only cleared its update status.
-  const planned = draft.actions.at(-1);
-  const isPlanned =
-    planned?.type === "update" && planned.table === "service" && planned.id === service.id;
-  if (change.action === "create" || (isPlanned && isJob(service.spec)) || !isFailed()) return;
-  const { spec } = service;
-  const ForceUpdate = (spec.TaskTemplate.ForceUpdate ?? 0) + 1;
-  const forced = { ...spec, TaskTemplate: { ...spec.TaskTemplate, ForceUpdate } };
-  if (isPlanned) planned.set.spec = forced;
-  else
-    propose(
-      draft,
-      updateAction(view, service, forced, {
-        version: service.specVersion,
-        nowMs: draft.tools.nowMs,
-      }),
-    );
-  change.action = "update";
-  change.effect = "runs again, because it has failed";
 }

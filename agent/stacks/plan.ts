@@ -22,8 +22,8 @@ import {
   type StackChange,
   type Draft,
 } from "./plan-draft.ts";
-import { planRemovals, planPortReleases, planService } from "./plan-services.ts";
-import { planRestoredService, planRetry, planRollbackRemovals } from "./plan-recovery.ts";
+import { planRemovals, planPortReleases } from "./plan-services.ts";
+import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 
@@ -74,12 +74,9 @@ export function planStack(
   for (const config of deployment.model.configs)
     withErrorContext("config", config, () => planData(draft, DATA_KINDS.configs, config));
   for (const service of deployment.model.services) {
-    withErrorContext("service", service, () => {
-      if (existingStack && deployment.repeats !== undefined)
-        planRestoredService(draft, existingStack, service);
-      else planService(draft, service);
-      planRetry(draft, service.Name);
-    });
+    withErrorContext("service", service, () =>
+      planServiceWithRecovery(draft, existingStack, service),
+    );
   }
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
