@@ -3,8 +3,8 @@
  * `<service>.<host>` (for a global service) or a container ID. No I/O.
  */
 import type { NodeId } from "../../../core/ids.ts";
-import { shownSlot, type Task, taskName } from "../../../core/objects/task.ts";
-import { shouldRun as isWantedSoon } from "../../../core/placement/slot.ts";
+import { shownSlot, type Task, taskName, taskStateAtLeast } from "../../../core/objects/task.ts";
+import { compareTasks, shouldRun as isWantedSoon } from "../../../core/placement/slot.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName, namesOf } from "../../specs/request/lookup.ts";
 
@@ -44,8 +44,8 @@ export function findByName(view: ClusterView, ref: string): ContainerLookup {
   const inSlot = tasks.filter(
     (task) => isSlot(view, task, slot) && (taskId === undefined || task.id === taskId),
   );
-  const [last] = inSlot.toSorted(newestFirst);
-  const task = inSlot.filter((candidate) => candidate.status.container).toSorted(newestFirst)[0];
+  const [last] = inSlot.toSorted((a, b) => compareTasks(b, a));
+  const [task] = inSlot.filter((candidate) => candidate.status.container).toSorted(lastRunFirst);
   if (task) return containerOf(view, task);
   if (!last) return { hint: `service ${serviceName} has no task ${slot}` };
   const reason = last.status.err ?? last.status.message;
@@ -118,10 +118,14 @@ const byNumber = new Intl.Collator("en", { numeric: true });
 const isDesired = (task: Task) =>
   task.desiredState === "running" || task.desiredState === "complete";
 
-/** Sorts running tasks first, then by creation time, newest first. */
-function newestFirst(a: Task, b: Task): number {
-  const isRunning = (task: Task) => Number(task.status.state === "running");
-  return isRunning(b) - isRunning(a) || b.createdAtMs - a.createdAtMs;
+/**
+ * Sorts running tasks first, then tasks that have run, each newest first. During a restart delay, the slot's newest
+ * container has been created but not started, so it has no logs and no exit code.
+ */
+function lastRunFirst(a: Task, b: Task): number {
+  const rank = ({ status: { state } }: Task) =>
+    state === "running" ? 2 : Number(taskStateAtLeast(state, "starting") && state !== "rejected");
+  return rank(b) - rank(a) || compareTasks(b, a);
 }
 
 function isSlot(view: ClusterView, task: Task, slot: string): boolean {

@@ -6,6 +6,7 @@ import {
 } from "../../../../agent/api/remote/container-calls.ts";
 import { findById, findByName } from "../../../../agent/api/remote/find-container.ts";
 import { clampApiVersion } from "../../../../agent/api/remote/serve-stream.ts";
+import type { TaskState } from "../../../../core/objects/task.ts";
 import { aNode, aService, aState, aTask } from "../../../fixtures/cluster.ts";
 
 describe("container requests", () => {
@@ -98,6 +99,19 @@ describe("container lookup", () => {
     expect(idOf("web.2")).toBe("bbbb2222");
     expect(idOf("web.2.task1")).toBe("bbbb1111");
     expect(idOf("agent.host-h2")).toBe("cccc1111");
+  });
+
+  test("finds the last container that ran while its replacement waits for the restart delay", () => {
+    const inSlot = (states: TaskState[]) => {
+      const history = states.map((state, index) => ({
+        ...aTask(web, { id: `task${index}`, nodeId: "h1", createdAtMs: index }),
+        status: { state, atMs: index, message: "", container: container(`c${index}`) },
+      }));
+      return findByName(aState({ nodes, services: [web], tasks: history }).view, "web.1");
+    };
+    expect(inSlot(["failed", "failed", "ready"])).toMatchObject({ found: { containerId: "c1" } });
+    expect(inSlot(["failed", "starting"])).toMatchObject({ found: { containerId: "c1" } });
+    expect(inSlot(["ready"])).toMatchObject({ found: { containerId: "c0" } });
   });
 
   test("explains why there is no container", () => {
