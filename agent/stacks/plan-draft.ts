@@ -31,6 +31,8 @@ export type StackDeployment = {
   supervision?: Supervision;
   /** True if the stack's existing services that are no longer in the Compose files should be removed. */
   prune: boolean;
+  /** The number of tasks of each changed service to update before waiting for promotion (plan-canary.ts). */
+  canaryTasks?: number | undefined;
   /** Images pinned to a digest, by service name. Other services use the image as written in the file. */
   images: ReadonlyMap<string, string>;
   /** Returns the X-Registry-Auth value for the service's image, if the client sent credentials. */
@@ -94,6 +96,10 @@ export function addChange(
   change: Omit<StackChange, "fields" | "effect"> & Partial<StackChange>,
 ): void {
   draft.changes.push({ fields: [], effect: "", ...change });
+}
+
+export function taskCountText(count: number): string {
+  return count === 1 ? "1 task" : `${count} tasks`;
 }
 
 export function ownershipConflict(draft: Draft): ClusterError {

@@ -31,8 +31,9 @@ import {
 import { resolveContainerOptions } from "../specs/options/container-options.ts";
 import { diffFields } from "./diff.ts";
 import { hiddenDataWarnings } from "./hidden-data.ts";
+import { canaryTasksOf, describeCanary, planExistingCanary } from "./plan-canary.ts";
 import { portTakers, withoutMovedPorts } from "./port-moves.ts";
-import { type Draft, propose, addChange, ownershipConflict } from "./plan-draft.ts";
+import { type Draft, propose, addChange, ownershipConflict, taskCountText } from "./plan-draft.ts";
 
 /**
  * Removes the stack's services that are no longer in the Compose files. This runs first, so that other services can
@@ -113,7 +114,8 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
   draft.readVersions.push(before.specVersion);
   // Compare with defaults filled in, because clients that read a spec and write it back make the defaults explicit.
   if (isSameSpec(withEnumDefaults(before.spec), withEnumDefaults(spec))) {
-    keepService(draft, before);
+    if (before.canary) planExistingCanary(draft, before);
+    else keepService(draft, before);
     return;
   }
   warn();
@@ -122,13 +124,17 @@ export function planService(draft: Draft, fileSpec: ServiceSpec): void {
   // services, so a rollback cannot take those ports back.
   propose(
     draft,
-    updateAction(scratch.view, current, spec, { version: current.specVersion, nowMs: tools.nowMs }),
+    updateAction(scratch.view, current, spec, {
+      version: current.specVersion,
+      nowMs: tools.nowMs,
+      canaryTasks: canaryTasksOf(draft, current, spec),
+    }),
   );
   addChange(draft, {
     ...change,
     action: "update",
     fields: diffFields(specForDiff(scratch.view, before.spec), specForDiff(scratch.view, spec)),
-    effect: describeUpdate(scratch.view, before, spec),
+    effect: describeCanary(draft, before) ?? describeUpdate(scratch.view, before, spec),
   });
 }
 
@@ -230,10 +236,6 @@ function specForDiff(view: ClusterView, spec: ServiceSpec): unknown {
     Configs: withoutIds(container.Configs),
   };
   return { ...rest, TaskTemplate: { ...TaskTemplate, ContainerSpec, Networks } };
-}
-
-function taskCountText(count: number): string {
-  return count === 1 ? "1 task" : `${count} tasks`;
 }
 
 function describeStop(count: number): string {

@@ -22,6 +22,7 @@ import {
   type StackChange,
   type Draft,
 } from "./plan-draft.ts";
+import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planRevision } from "./plan-revision.ts";
@@ -78,6 +79,7 @@ export function planStack(
       planServiceWithRecovery(draft, existingStack, service),
     );
   }
+  finishCanaryPlan(draft);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
   return {

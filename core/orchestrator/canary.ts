@@ -1,9 +1,9 @@
 /**
  * Canary updates, which replace a few tasks of a service and then wait for promotion.
  *
- * A slot is either a *canary*, which the rolling update covers, or *stable*. The orchestrator treats a stable slot as if
- * the service still had its last converged spec, so restarts, drains and scaling create tasks with that spec. No list of
- * slots is stored: a slot is a canary if its newest task is newer than the converged version.
+ * A slot is either a *canary*, which the rolling update covers, or *stable*. The orchestrator treats a stable slot as
+ * if the service still had its last converged spec, so restarts, drains and scaling create tasks with that spec. No
+ * list of slots is stored: a slot is a canary if its newest task is newer than the converged version.
  */
 import { STACK_LABEL } from "../objects/stack.ts";
 import { convergedVersionOf, type Service } from "../objects/service.ts";

@@ -19,6 +19,7 @@ import { RESUME_NODES_ROUTE } from "./resume-nodes.ts";
 import { SERVICE_ROUTES } from "./services.ts";
 import { SHOAL_ROUTES } from "./shoal.ts";
 import { SLOT_ROUTES } from "./slots.ts";
+import { STACK_PROMOTE_ROUTES } from "./stack-promote.ts";
 import { STACK_ROUTES } from "./stacks.ts";
 import { TASK_ROUTES } from "./tasks.ts";
 import { UPGRADE_ROUTES } from "./upgrade.ts";
@@ -50,6 +51,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...SHOAL_ROUTES,
   ...SLOT_ROUTES,
   ...STACK_ROUTES,
+  ...STACK_PROMOTE_ROUTES,
   ...TASK_ROUTES,
   ...UPGRADE_ROUTES,
   ...USAGE_ROUTES,

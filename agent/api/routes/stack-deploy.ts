@@ -45,6 +45,7 @@ export async function makePlan(
     ...desired,
     name,
     prune: options.Prune,
+    canaryTasks: options.Canary,
     images: resolved.images,
     authOf,
     supervision: supervisionOf(options),

@@ -176,4 +176,5 @@ export type Options = Pick<
   | "OnFailure"
   | "StableSeconds"
   | "TimeoutSeconds"
+  | "Canary"
 >;

@@ -210,7 +210,7 @@ export const STACK_ROUTES = [
   }),
 ];
 
-function findStack(view: ClusterView, name: string): Stack {
+export function findStack(view: ClusterView, name: string): Stack {
   const stack = view.stackByName(name);
   if (stack) return stack;
   const isFromOtherClient = view.services().some(({ spec }) => spec.Labels?.[STACK_LABEL] === name);

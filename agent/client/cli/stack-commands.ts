@@ -4,6 +4,7 @@ import { takeTrailingArgument } from "./trailing-argument.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
 import type { RollbackFlags } from "./stack.ts";
 import type { FileFlags } from "./stack-files.ts";
+import type { PromoteFlags } from "./stack-promote.ts";
 import type { SubmitFlags } from "./stack-submit.ts";
 
 const WITH_REGISTRY_AUTH = [
@@ -91,6 +92,18 @@ export function addStackCommands(program: Command): void {
       runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
         const { rollBackStack } = await import("./stack.ts");
         await rollBackStack(api, name, flags);
+      }),
+    );
+  withEndpoint(stack.command("promote"))
+    .description("Promote a stack's canary: update the remaining tasks and wait for them")
+    .argument("<name>")
+    .option("-d, --detach", "Do not wait for the services to converge")
+    .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
+    .option("--json", "Print the result as JSON, and the progress on standard error")
+    .action((name: string, flags: PromoteFlags, command: Command) =>
+      runWithClient(command, "changes", async (api) => {
+        const { promoteStack } = await import("./stack-promote.ts");
+        await promoteStack(api, name, flags);
       }),
     );
   withEndpoint(stack.command("ls"))

@@ -40,13 +40,16 @@ export async function submitAndFollow(
       result = { ...result, Stack: await followDeployment(api, name, options) };
     }
   } catch (error) {
-    if (isJson && error instanceof ClusterError) {
-      const { Failure, RolledBackTo, Stack } = error.details;
-      printJson({ ...result, Error: error.message, Failure, RolledBackTo, Stack });
-    }
+    if (isJson) printJsonFailure(result, error);
     throw error;
   }
   if (isJson) printJson(result);
+}
+
+export function printJsonFailure(result: object, error: unknown): void {
+  if (!(error instanceof ClusterError)) return;
+  const { Failure, RolledBackTo, Stack } = error.details;
+  printJson({ ...result, Error: error.message, Failure, RolledBackTo, Stack });
 }
 
 /** Sends only the settings that differ from the leader's defaults, because older agents reject them. */

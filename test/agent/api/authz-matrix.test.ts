@@ -102,7 +102,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST /{services,networks,secrets,configs}/create",
       "GET,PUT,DELETE /shoal/v1/stacks/:id",
       "GET /shoal/v1/stacks/:id/revisions/:id",
-      "POST /shoal/v1/stacks/:id/{plan,rollback}",
+      "POST /shoal/v1/stacks/:id/{plan,promote,rollback}",
     ],
   ],
   [
