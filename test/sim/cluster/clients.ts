@@ -4,6 +4,11 @@
  * crashes, the user gets no response.
  */
 import type { Manager } from "../../../agent/manager/manager.ts";
+import {
+  createServiceAction,
+  rollbackAction,
+  updateAction,
+} from "../../../agent/specs/validate/service-change.ts";
 import { chooseMeshIdentity } from "../../../core/allocator/node-index.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { chooseSubnet } from "../../../core/allocator/ipam.ts";
@@ -11,7 +16,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { clusterLevel } from "../../../core/store/levels.ts";
 import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
-import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABEL } from "../../../core/objects/stateful.ts";
 import type { Random } from "../../../core/random.ts";
@@ -189,63 +194,35 @@ function drawSpec(
 async function changeService(session: Session): Promise<void> {
   const { random, faults } = session;
   const name = `s${1 + Math.floor(random.next() * faults.servicesMax)}`;
-  const { service, spec } = await read(
+  const action = await read(
     session,
     (view) => {
       const found = view.serviceByName(name);
       return found ? [`service/${found.id}`] : [];
     },
-    (view) => {
-      const found = view.serviceByName(name);
-      return { service: found, spec: drawSpec(session, view, name, found?.spec) };
-    },
+    (view) => drawServiceAction(session, view, name),
   );
-  if (!service) {
-    const id = newId(random);
-    await write(session, [{ type: "create", table: "service", object: { id, spec } }]);
-    return;
-  }
-  const roll = random.next();
-  if (roll < 0.12) {
-    await write(session, [{ type: "remove", table: "service", id: service.id }]);
-  } else if (roll < 0.45 && service.spec.Mode.Replicated) {
-    const Replicas = Math.floor(random.next() * 5);
-    await update(session, service, { ...service.spec, Mode: { Replicated: { Replicas } } });
-  } else if (roll < 0.55 && service.previousSpec) {
-    await update(session, service, service.previousSpec, true);
-  } else {
-    await update(session, service, spec);
-  }
+  const condition =
+    action.type === "update" && action.ifVersion !== undefined
+      ? { key: `service/${action.id}`, version: action.ifVersion }
+      : undefined;
+  await write(session, [action], condition);
 }
 
-/** Updates a service as POST /services/{id}/update does. */
-async function update(
-  session: Session,
-  service: Service,
-  spec: ServiceSpec,
-  isRollback = false,
-): Promise<void> {
-  const set = {
-    spec,
-    previousSpec: service.spec,
-    previousSpecVersion: service.specVersion,
-  };
-  const message = "manually requested rollback";
-  const status = { state: "rollback_started" as const, startedAtMs: Date.now(), message };
-  await write(
-    session,
-    [
-      {
-        type: "update",
-        table: "service",
-        id: service.id,
-        ifVersion: service.version,
-        set: isRollback ? { ...set, updateStatus: status } : set,
-        ...(isRollback ? {} : { unset: ["updateStatus"] }),
-      },
-    ],
-    { key: `service/${service.id}`, version: service.version },
-  );
+function drawServiceAction(session: Session, view: ClusterView, name: string): StoreAction {
+  const { random } = session;
+  const service = view.serviceByName(name);
+  const spec = drawSpec(session, view, name, service?.spec);
+  if (!service) return createServiceAction(view, newId(random), spec, Date.now());
+  const options = { version: service.version, nowMs: Date.now() };
+  const roll = random.next();
+  if (roll < 0.12) return { type: "remove", table: "service", id: service.id };
+  if (roll < 0.45 && service.spec.Mode.Replicated) {
+    const Mode = { Replicated: { Replicas: Math.floor(random.next() * 5) } };
+    return updateAction(view, service, { ...service.spec, Mode }, options);
+  }
+  if (roll < 0.55 && service.previousSpec) return rollbackAction(view, service, options);
+  return updateAction(view, service, spec, options);
 }
 
 async function changeNetwork(session: Session): Promise<void> {

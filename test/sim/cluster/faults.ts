@@ -90,6 +90,8 @@ export type ClusterFaults = {
   noteShare: number;
   /** The rate of moves and other actions on services with volumes. Only the `volumes` profile has them. */
   volumeActionsPerSecond?: number;
+  /** The rate of deployments, promotions and rollbacks. Only the `canaries` profile has them. */
+  canaryActionsPerSecond?: number;
   membershipsPerSecond: number;
   availabilitiesPerSecond: number;
   removalsPerSecond: number;
@@ -125,6 +127,7 @@ const PROFILES = {
   silences: drawSilences,
   reboots: drawReboots,
   volumes: drawVolumes,
+  canaries: drawCanaries,
 };
 export type ProfileName = keyof typeof PROFILES;
 export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // These are the keys of PROFILES.
@@ -194,6 +197,16 @@ function drawVolumes(random: Random): Partial<ClusterFaults> {
     removalsPerSecond: 0,
     subnetSize: 24,
     safetyMs: 40_000 + random.next() * 40_000,
+  };
+}
+
+/** A profile that deploys versions with and without canaries under the seed's faults. */
+function drawCanaries(random: Random): Partial<ClusterFaults> {
+  return {
+    canaryActionsPerSecond: 0.3 + random.next(),
+    clientCount: 0,
+    subnetSize: 24,
+    safetyMs: 60_000 + random.next() * 40_000,
   };
 }
 

@@ -22,6 +22,12 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.moves).toBeGreaterThan(0);
   });
 
+  test.each([1, 2, 3])("seed %d keeps canaries and rolls back to converged versions", (seed) => {
+    const { violations, stats } = simulateCluster({ seed, profile: "canaries" });
+    expect(violations).toEqual([]);
+    expect(stats.canaries + stats.rollbacks).toBeGreaterThan(0);
+  });
+
   test("the same seed produces the same trace", () => {
     const tell = () => {
       const lines: string[] = [];

@@ -22,6 +22,7 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { formerMemberMessage } from "../formers.ts";
 import { createWorld, type World } from "../world.ts";
+import { actOnCanaries } from "./canary-users.ts";
 import { checkAcknowledged } from "./checkers/acknowledged.ts";
 import { runningContainers } from "./checkers/containers.ts";
 import { convergenceDifferences } from "./checkers/convergence.ts";
@@ -32,6 +33,7 @@ import { silenceRules } from "./checkers/silence.ts";
 import { slotRules } from "./checkers/slots.ts";
 import { type Replica, stateEquality } from "./checkers/state-equality.ts";
 import { checkTaskStep } from "./checkers/task-rules.ts";
+import { canaryDifferences, versionRules } from "./checkers/versions.ts";
 import { volumeData } from "./checkers/volume-data.ts";
 import {
   act,
@@ -93,6 +95,9 @@ export type ClusterSimulationStats = {
   joins: number;
   removals: number;
   moves: number;
+  /** Automatic rollbacks, and canaries that reached their wait, in the `canaries` profile. */
+  rollbacks: number;
+  canaries: number;
   convergedMs: number;
 };
 
@@ -236,6 +241,7 @@ function run(sim: Simulation, isScripted: boolean): void {
   const poll = () => {
     differences = [
       ...convergenceDifferences(recorder.history, hosts),
+      ...canaryDifferences(recorder.history),
       // Skip removed nodes, which receive no more updates.
       ...levelDifferences(
         hosts.filter(({ identity }) => recorder.history.nodes.has(identity?.nodeId ?? "")),
@@ -280,7 +286,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
   const faults: ClusterFaults = {
     ...drawFaults(random, options.profile),
     // A separate generator keeps the upgrade from changing the seed's other random choices.
-    ...(options.profile === "volumes"
+    ...(options.profile === "volumes" || options.profile === "canaries"
       ? {}
       : drawUpgrade(seededRandom(options.seed + UPGRADE_SEEDS))),
     ...options.faults,
@@ -345,6 +351,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
     clockDrift: faults.clockDrift,
   });
   const data = volumeData(report);
+  const versions = versionRules(report, (event) => sim.stats[event]++);
   const writeRows = () => {
     data.write(hosts);
     world.schedule(WRITE_PERIOD_MS, writeRows);
@@ -378,6 +385,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
             slots.step(step);
             silence.step(step);
             data.step(step);
+            versions.step(step);
             const { table, object } = step.change;
             if (table === "operation" && object.state === "done") sim.stats.moves++;
             if (options.trace) traceChange(trace, step.change, index);
@@ -433,6 +441,8 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
       joins: 0,
       removals: 0,
       moves: 0,
+      rollbacks: 0,
+      canaries: 0,
       convergedMs: 0,
     },
   };
@@ -651,6 +661,7 @@ function startUsers(sim: Simulation): void {
       );
     });
   sometimes(faults.volumeActionsPerSecond ?? 0, actOnVolumes);
+  sometimes(faults.canaryActionsPerSecond ?? 0, actOnCanaries);
   sometimes(faults.availabilitiesPerSecond, changeAvailability);
   sometimes(faults.membershipsPerSecond, changeRole);
   sometimes(faults.removalsPerSecond, async (session) => {
