@@ -16,7 +16,7 @@ const RESPONSE_TIMEOUT_MS = 15_000;
 
 export type CallOptions = {
   method?: "GET" | "POST" | "PUT" | "DELETE";
-  /** The request body. A byte array is sent unchanged, and any other value is sent as JSON. */
+  /** The request body. A byte array or a stream is sent unchanged, and any other value is sent as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
@@ -70,7 +70,7 @@ export function createClusterApi(
   const transport = target.type === "unix" ? { unix: target.path } : { tls: target.tls };
 
   const send = async (path: string, { method = "GET", body, headers, signal }: CallOptions) => {
-    const isBytes = body instanceof Uint8Array;
+    const isBytes = body instanceof Uint8Array || body instanceof ReadableStream;
     try {
       return await fetch(`${origin}${path}`, {
         ...transport,
@@ -81,7 +81,11 @@ export function createClusterApi(
         },
         ...(body === undefined
           ? {}
-          : { body: isBytes ? (body as Uint8Array<ArrayBuffer>) : JSON.stringify(body) }),
+          : {
+              body: isBytes
+                ? (body as Uint8Array<ArrayBuffer> | ReadableStream)
+                : JSON.stringify(body),
+            }),
         ...(signal ? { signal } : {}),
       });
     } catch (cause) {

@@ -4,7 +4,7 @@ const REQUEST_TIMEOUT_MS = 20_000;
 
 export type EngineRequest = {
   method?: "GET" | "HEAD" | "POST" | "DELETE";
-  body?: string;
+  body?: string | ReadableStream<Uint8Array>;
   headers?: Record<string, string>;
   /** The timeout for the whole request, including reading the response body. Defaults to 20 s. */
   timeoutMs?: number;

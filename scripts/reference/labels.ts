@@ -216,6 +216,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
       "Groups nodes that share a WAN link, for image caching and for relaying between sites behind NAT",
     topic: "services",
   },
+  "shoal.build.stack": {
+    scope: "internal",
+    setOn: "Images that a node built",
+    description: "The stack for which the image was built",
+  },
   "shoal.cluster.id": {
     scope: "internal",
     setOn: "Task containers",

@@ -4,6 +4,7 @@
  */
 import { ATTACH_ROUTES } from "./attach.ts";
 import { BACKUP_ROUTES } from "./backups.ts";
+import { BUILD_ROUTE } from "./builds.ts";
 import { CLUSTER_BACKUP_ROUTES } from "./cluster-backup.ts";
 import { CONTAINER_LIST_ROUTES } from "./container-list.ts";
 import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
@@ -35,6 +36,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...STARTUP_ROUTES,
   ...ATTACH_ROUTES,
   ...BACKUP_ROUTES,
+  BUILD_ROUTE,
   ...CLUSTER_BACKUP_ROUTES,
   ...CONTAINER_LIST_ROUTES,
   ...SECRET_AND_CONFIG_ROUTES,

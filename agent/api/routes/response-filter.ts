@@ -18,6 +18,7 @@ import { isVisibleContainer } from "../authz/container-filter.ts";
 import { isVisibleNetwork, scopedView } from "../authz/stack-scope.ts";
 
 const HIDDEN = "<hidden>";
+const BUILD_PATH = /^\/shoal\/v1\/stacks\/[^/]+\/builds$/;
 /** Matches a name or ID in free text. A trailing dot is treated as punctuation. */
 const WORD = /[\w-]+(?:\.+[\w-]+)*/g;
 
@@ -118,6 +119,8 @@ async function redactError(context: ApiContext, c: Context): Promise<void> {
   // Two statuses need no redaction. A 404 message only repeats the name that the user sent. A 503 means that the
   // cluster state is unavailable.
   if ([404, 503].includes(c.res.status)) return;
+  // The errors of a build name no objects, and its request is too large to read here.
+  if (BUILD_PATH.test(c.req.path)) return;
   const hiddenNames = await readIfManager(context, foreignNames);
   if (!hiddenNames) return;
   // Do not redact words that appear in the user's own request. Redacting such a word would reveal that a hidden object

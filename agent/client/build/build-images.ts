@@ -3,6 +3,13 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../cli/progress.ts";
+import { pushLocalImage } from "../push/push-image.ts";
+import { type BuildGroup, orderBuilds } from "./build-order.ts";
+import { type BuildOutput, createBuildOutput } from "./build-output.ts";
+import { buildLocally, checkLocalBuild, detectBuildx } from "./local-build.ts";
+import { type LocalDocker, localDocker } from "./local-docker.ts";
+import { buildOnNode, prepareNodeBuild } from "./node-build.ts";
+import { choosePlatform, clusterPlatforms } from "./platform.ts";
 
 export type BuildOptions = {
   stack: string;
@@ -13,13 +20,108 @@ export type BuildOptions = {
   progress: Progress;
 };
 
-/** Returns the pinned reference of each service's image, by service key. */
-export function buildImages(
-  _api: ApiClient,
-  { builds }: BuildOptions,
+type Job = BuildGroup & { platform: string; output: BuildOutput };
+type References = [service: string, reference: string][];
+
+/**
+ * Returns the pinned reference of each service's image, by service key. Every spec is checked before the first build.
+ * @throws {ClusterError} if a spec cannot be built, or a build or a push fails. A failed build's output is logged.
+ */
+export async function buildImages(
+  api: ApiClient,
+  options: BuildOptions,
 ): Promise<Record<string, string>> {
-  if (builds.length === 0) return Promise.resolve({});
-  return Promise.reject(
-    new ClusterError("not-implemented", "Building images is not implemented yet"),
+  const { builds, noCache = false, progress } = options;
+  if (builds.length === 0) return {};
+  const groups = orderBuilds(builds.map((spec) => ({ ...spec, noCache: spec.noCache || noCache })));
+  const [docker, platforms] = await Promise.all([
+    localDocker({ builder: options.builder }),
+    clusterPlatforms(api),
+  ]);
+  const jobs = groups.map(
+    (group): Job => ({
+      ...group,
+      platform: choosePlatform(group.spec, platforms),
+      output: createBuildOutput(group.spec.service, progress),
+    }),
   );
+  for (const { spec, platform } of platforms.length > 1 ? jobs : []) {
+    if (spec.platforms.length === 1) continue;
+    progress.log(
+      `warning: the cluster has ${platforms.join(" and ")} nodes. Service ${spec.service} is built for ${platform} and runs only on those nodes; set its "platform" to choose`,
+    );
+  }
+  return Object.fromEntries(
+    docker ? await withLocalDocker(api, docker, jobs, options) : await withNode(api, jobs, options),
+  );
+}
+
+async function withLocalDocker(
+  api: ApiClient,
+  docker: LocalDocker,
+  jobs: Job[],
+  { stack, progress }: BuildOptions,
+): Promise<References> {
+  const builder = { docker, hasBuildx: await detectBuildx(docker, process.env) };
+  for (const job of jobs) await reportFailure(job, () => checkLocalBuild(builder, job.spec));
+  const images = new Map(
+    jobs.flatMap(({ spec, services }) => services.map(({ service }) => [service, spec.image])),
+  );
+  const built: { job: Job; id: string }[] = [];
+  for (const job of jobs) {
+    job.output.status(`building for ${job.platform} on ${docker.name}`);
+    const id = await reportFailure(job, () =>
+      buildLocally(builder, job.spec, {
+        ...job,
+        imageOf: (service) => images.get(service) ?? service,
+      }),
+    );
+    job.output.status("built");
+    built.push({ job, id });
+  }
+  const references: References = [];
+  for (const { job, id } of built) {
+    const push = { docker, image: id, name: job.spec.image, stack, progress };
+    const { reference } = await pushLocalImage(api, push);
+    references.push(...referencesOf(job, reference));
+  }
+  return references;
+}
+
+async function withNode(api: ApiClient, jobs: Job[], { stack }: BuildOptions): Promise<References> {
+  const prepared = [];
+  for (const job of jobs)
+    prepared.push({
+      job,
+      build: await reportFailure(job, () => prepareNodeBuild(job.spec, job.platform)),
+    });
+  const references: References = [];
+  for (const { job, build } of prepared) {
+    job.output.status(`building for ${job.platform} on the cluster`);
+    const { Reference, LayersSent } = await reportFailure(job, () =>
+      buildOnNode(api, { ...build, stack, output: job.output }),
+    );
+    job.output.status(
+      `built on the cluster, ${LayersSent} new ${LayersSent === 1 ? "layer" : "layers"}`,
+    );
+    references.push(...referencesOf(job, Reference));
+  }
+  return references;
+}
+
+function referencesOf({ services }: Job, reference: string): References {
+  return services.map(({ service }) => [service, reference]);
+}
+
+async function reportFailure<T>({ spec, output }: Job, step: () => T | Promise<T>): Promise<T> {
+  try {
+    return await step();
+  } catch (error) {
+    if (!(error instanceof ClusterError)) throw error;
+    output.show();
+    throw new ClusterError(error.code, `Cannot build service ${spec.service}: ${error.message}`, {
+      details: error.details,
+      cause: error,
+    });
+  }
 }

@@ -7,6 +7,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import api from "../../manual/api.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
+import builds from "../../manual/builds.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
@@ -43,6 +44,7 @@ export const PAGES: Record<Topic, string> = {
   "volume-moves": volumeMoves,
   services,
   stacks,
+  builds,
   stateful,
   volumes,
   jobs,

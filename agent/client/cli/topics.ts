@@ -7,6 +7,7 @@ export const TOPICS = [
   "maintenance",
   "services",
   "stacks",
+  "builds",
   "stateful",
   "volumes",
   "backups",

@@ -100,6 +100,7 @@ const RULES: [Access, Kind, string[]][] = [
     "claim",
     [
       "POST /{services,networks,secrets,configs}/create",
+      "POST /shoal/v1/stacks/:id/builds",
       "GET,PUT,DELETE /shoal/v1/stacks/:id",
       "GET /shoal/v1/stacks/:id/revisions/:id",
       "POST /shoal/v1/stacks/:id/{plan,promote,rollback}",
@@ -270,7 +271,9 @@ async function check(user: User, route: string, rule: Rule, owner: string): Prom
   );
 }
 
-function allowedProblems(user: User, { role }: Rule, { status }: Reply): string[] {
+function allowedProblems(user: User, { role }: Rule, { status, text }: Reply): string[] {
+  // A build needs a real engine. Reaching the check of its archive shows that the user was admitted.
+  if (text.includes("Invalid build request")) return [];
   // Admin-only requests are sent without a valid body, so they may fail for other reasons.
   const isAllowed = role === "all" && user.role === "all" ? status !== 403 : status < 400;
   return isAllowed ? [] : ["should be allowed"];

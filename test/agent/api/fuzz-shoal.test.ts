@@ -336,7 +336,7 @@ const hostile: (() => Call)[] = [
   }),
   () => ({
     method: "POST",
-    path: `/shoal/v1/backups/${pick(["db", oddName()])}${pick(["", "/restore"])}`,
+    path: `/shoal/v1/backups/${pick([oddName(), "db", "db/restore", `x${oddName()}/restore`])}`,
     body: pick([badText(), "{}", input.wrongField({ Slot: "1" })]),
   }),
   () => ({ method: "GET", path: `/shoal/v1/backups/${pick(["db", oddName()])}/snapshots` }),
@@ -368,6 +368,11 @@ const hostile: (() => Call)[] = [
   }),
   () => ({ method: "GET", path: `/shoal/v1/program?patch=${oddName()}` }),
   () => ({ method: "POST", path: "/shoal/v1/program/exchange", body: badText() }),
+  () => ({
+    method: "POST",
+    path: `/shoal/v1/stacks/${pick(["shop", oddName()])}/builds`,
+    body: badText(),
+  }),
   () => ({
     method: "POST",
     path: `/shoal/v1/program/patches/${oddName()}?at=${encodeURIComponent(pick(BAD_NUMBERS))}`,

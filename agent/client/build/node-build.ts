@@ -1,0 +1,121 @@
+/** Builds an image on the manager that the client is connected to (agent/builds). */
+import { existsSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { imagesOf, NEEDS_BUILDKIT, parseDockerfile } from "../../builds/dockerfile.ts";
+import type { BuildEvent, BuildResult, NodeBuildRequest } from "../../builds/protocol.ts";
+import { packTar } from "../../builds/tar.ts";
+import { jsonLines } from "../../engine/json-lines.ts";
+import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
+import type { ApiClient } from "../api-client.ts";
+import { readOptionalFile } from "../docker-config.ts";
+import { registryAuths } from "../cli/registry-auth.ts";
+import { buildKitOnlyKeys, isRemoteContext } from "./build-command.ts";
+import type { BuildOutput } from "./build-output.ts";
+import { parseDockerignore } from "./dockerignore.ts";
+import { listContext, requestEntries } from "./pack-context.ts";
+import { basePlatform } from "./platform.ts";
+
+export type NodeBuild = {
+  options: NodeBuildRequest;
+  context: Parameters<typeof requestEntries>[1];
+};
+
+/**
+ * Reads and checks everything that the build needs, without contacting the cluster.
+ * @throws {ClusterError} with code `invalid-argument` if a node cannot build the spec.
+ */
+export function prepareNodeBuild(spec: BuildSpec, platform: string): NodeBuild {
+  const { context: root, args, target, network = "default" } = spec;
+  const [unsupported] = [
+    ...buildKitOnlyKeys(spec),
+    ...(spec.cacheFrom.length > 0 ? ["build.cache_from"] : []),
+  ];
+  if (unsupported !== undefined) throw invalid(`"${unsupported}" ${NEEDS_BUILDKIT}`);
+  if (isRemoteContext(root)) {
+    throw invalid(
+      "a node cannot fetch a remote build context. Use a local directory, or build on a machine with Docker",
+    );
+  }
+  if (network !== "default" && network !== "none" && network !== "host") {
+    throw invalid(
+      `a node cannot build on the network ${JSON.stringify(network)}. Remove "build.network", or build on a machine with Docker`,
+    );
+  }
+  if (!existsSync(root)) throw invalid(`the build context ${root} does not exist`);
+  const path = resolve(root, spec.dockerfile ?? "Dockerfile");
+  const text =
+    spec.dockerfileInline ??
+    readOptionalFile(path) ??
+    (spec.dockerfile === undefined ? readOptionalFile(join(root, "dockerfile")) : undefined);
+  if (text === undefined)
+    throw invalid(`${path} does not exist. Create it, or set "build.dockerfile"`);
+  // The manager applies the rules of the user's role.
+  const dockerfile = parseDockerfile(text, {
+    args,
+    target,
+    platform: basePlatform(platform),
+    isAdmin: true,
+  });
+  const ownIgnore =
+    spec.dockerfileInline === undefined ? readOptionalFile(`${path}.dockerignore`) : undefined;
+  const rules = parseDockerignore(ownIgnore ?? readOptionalFile(join(root, ".dockerignore")) ?? "");
+  return {
+    context: { root, entries: listContext(root, rules) },
+    options: {
+      Image: spec.image,
+      Dockerfile: text,
+      Target: target,
+      Platform: basePlatform(platform),
+      Args: args,
+      Labels: spec.labels,
+      NoCache: spec.noCache,
+      Pull: spec.pull,
+      Network: network,
+      ExtraHosts: spec.extraHosts,
+      ShmSize: spec.shmSizeBytes,
+      RegistryAuth: registryAuths(imagesOf(dockerfile)),
+    },
+  };
+}
+
+/** @throws {ClusterError} if the manager refuses the build, the build fails, or the connection breaks. */
+export async function buildOnNode(
+  api: Pick<ApiClient, "request">,
+  { stack, options, context, output }: NodeBuild & { stack: string; output: BuildOutput },
+): Promise<BuildResult> {
+  let sent = 0;
+  const onRead = (bytes: number) =>
+    output.status("sending the build context", `${((sent += bytes) / 1e6).toFixed(1)} MB`);
+  const abort = new AbortController();
+  const onError = (error: unknown) =>
+    abort.abort(invalid(`cannot send the build context: ${reasonOf(error)}`));
+  try {
+    const response = await api.request(`/shoal/v1/stacks/${encodeURIComponent(stack)}/builds`, {
+      method: "POST",
+      headers: { "content-type": "application/x-tar" },
+      body: packTar(requestEntries(options, context, onRead), onError),
+      signal: abort.signal,
+    });
+    for await (const event of jsonLines<BuildEvent>(response.body)) {
+      if (event.Output !== undefined) output.write(event.Output);
+      if (event.Error !== undefined) throw new ClusterError("docker", event.Error);
+      if (event.Result) return event.Result;
+    }
+    throw new Error("the response ended early");
+  } catch (cause) {
+    if (abort.signal.aborted) throw abort.signal.reason;
+    if (cause instanceof ClusterError) throw cause;
+    throw new ClusterError(
+      "unavailable",
+      `the connection to the cluster was interrupted: ${reasonOf(cause)}. Run the command again`,
+      { cause },
+    );
+  } finally {
+    abort.abort();
+  }
+}
+
+function invalid(message: string): ClusterError {
+  return new ClusterError("invalid-argument", message);
+}
