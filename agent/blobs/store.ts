@@ -3,7 +3,6 @@
  * length is the resume offset after any interruption. Call `verify` before trusting a file: a power failure can
  * corrupt it.
  */
-import { createReadStream } from "node:fs";
 import { mkdir, open, readdir, rm, stat, statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { ClusterError } from "../../core/errors.ts";
@@ -25,6 +24,7 @@ export type BlobChunk = { id: string; at: number; bytes: Uint8Array };
 
 export type BlobStore = {
   pathOf(id: string): string;
+  ids(): Promise<string[]>;
   /** Returns how many bytes of the blob are on disk. */
   length(id: string): Promise<number>;
   /** Returns up to CHUNK_BYTES_MAX bytes from offset `at`, or none if the blob is gone. */
@@ -76,13 +76,14 @@ export function createBlobStore(options: {
     usedAtMs.delete(id);
     await rm(pathOf(id), { force: true });
   };
-  const listOldestFirst = async () => {
-    const ids = (await readdir(dir).catch((): string[] => []))
+  const ids = async () =>
+    (await readdir(dir).catch((): string[] => []))
       .filter((name) => name.endsWith(suffix))
       .map((name) => name.slice(0, name.length - suffix.length))
       .filter((id) => BLOB_ID.test(id));
+  const listOldestFirst = async () => {
     const blobs = await Promise.all(
-      ids.map(async (id) => {
+      (await ids()).map(async (id) => {
         const { size = 0, mtimeMs = 0 } = (await statOf(id)) ?? {};
         return { id, size, atMs: usedAtMs.get(id) ?? mtimeMs };
       }),
@@ -156,6 +157,7 @@ export function createBlobStore(options: {
 
   return {
     pathOf,
+    ids,
     length,
     remove,
     reserve,
@@ -186,11 +188,21 @@ export function sha256(bytes: Uint8Array): string {
 
 export async function sha256OfFile(path: string): Promise<string> {
   const hash = new Bun.CryptoHasher("sha256");
-  for await (const chunk of createReadStream(path)) hash.update(chunk as Buffer);
-  return hash.digest("hex");
+  // Reuse one buffer, so that a large file leaves no garbage.
+  const buffer = Buffer.allocUnsafe(CHUNK_BYTES_MAX);
+  const file = await open(path);
+  try {
+    for (;;) {
+      const { bytesRead } = await file.read(buffer, 0, buffer.length);
+      if (bytesRead === 0) return hash.digest("hex");
+      hash.update(buffer.subarray(0, bytesRead));
+    }
+  } finally {
+    await file.close();
+  }
 }
 
-async function freeBytes(dir: string): Promise<number> {
+export async function freeBytes(dir: string): Promise<number> {
   const { bavail, bsize } = await statfs(dir);
   return bavail * bsize;
 }

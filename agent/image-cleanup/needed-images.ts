@@ -4,6 +4,7 @@ import { retainedSpecsOf, type ServiceSpec } from "../../core/objects/service.ts
 import type { ClusterView } from "../../core/store/view.ts";
 import type { LocalImage } from "../../net/rpc/image-schemas.ts";
 import { parseImageName } from "../images/image-name.ts";
+import { engineNameOf } from "../../core/objects/image.ts";
 
 /** Returns the image references of all services and backups, and of every spec that a rollback can restore. */
 export function neededReferences(view: ClusterView): Set<string> {
@@ -31,6 +32,8 @@ export function imageMatcher(references: Iterable<string>): (image: LocalImage) 
   const keys = new Set<string>();
   const idPrefixes: string[] = [];
   for (const reference of references) {
+    const engineName = engineNameOf(reference);
+    if (engineName !== undefined) keys.add(tagKey(engineName));
     // A reference with a tag and a digest keeps both images, because a service can be redeployed with the tag alone.
     const [tagged = "", digest] = reference.split("@");
     if (digest !== undefined) keys.add(digest);

@@ -16,6 +16,11 @@ export type EngineImages = {
    * @throws {ClusterError} with code `docker` if the pull fails, or `unavailable` if the engine is unreachable.
    */
   pull(name: string, digest: string, signal: AbortSignal): Promise<void>;
+  /**
+   * Gives the image another name, which must have a tag.
+   * @throws {ClusterError} in the same cases as `pull`.
+   */
+  tag(reference: string, name: string): Promise<void>;
   /** Removes the reference, and the image too if it has no other name. Never rejects. */
   remove(reference: string): Promise<void>;
   /**
@@ -60,6 +65,14 @@ export function createEngineImages(
         if (signal.aborted) throw signal.reason;
         throw engineUnreachable(socketPath, error);
       }
+    },
+    tag: async (reference, name) => {
+      const colon = name.lastIndexOf(":");
+      const query = new URLSearchParams({ repo: name.slice(0, colon), tag: name.slice(colon + 1) });
+      const path = `/images/${reference}/tag?${query.toString()}`;
+      const response = await engine.request(path, { method: "POST" });
+      const text = await response.text();
+      if (!response.ok) throw new ClusterError("docker", text.trim());
     },
     remove,
     sweep: async () => {

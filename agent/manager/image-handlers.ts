@@ -1,4 +1,4 @@
-/** The leader's RPC handler for the nodes' image cleanup. See agent/image-cleanup/DESIGN.md. */
+/** The leader's RPC handlers that tell a node which images (../image-cleanup) and blobs (../cluster-images) can go. */
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
@@ -6,9 +6,15 @@ import type { Manager } from "./manager.ts";
 export function imageHandlers(options: {
   manager: Manager;
   callers: Callers;
-}): Pick<RpcHandlers, "unneeded-images"> {
+}): Pick<RpcHandlers, "unneeded-images" | "unneeded-blobs"> {
   const { manager, callers } = options;
   return {
+    "unneeded-blobs": async ({ digests }, connection) => {
+      callers.requireLeader();
+      const { id } = await callers.node(connection);
+      const { unneededBlobs } = await import("../cluster-images/retention.ts");
+      return { digests: await manager.read((view) => unneededBlobs(view, id, digests)) };
+    },
     "unneeded-images": async ({ images }, connection) => {
       callers.requireLeader();
       await callers.node(connection);

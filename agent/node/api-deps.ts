@@ -87,6 +87,11 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       (await requireManager()).parts.services.eventLog?.read(span) ?? [],
     openLine: async (nodeId, user) =>
       (await requireManager()).parts.streams.open(nodeId, "http", user),
+    images: async () => {
+      await requireManager();
+      const images = await host.images.get();
+      return { push: images.manager().push, upload: images.store.upload };
+    },
     netDoctor: async ({ node: ref }) => {
       const { state } = life.now;
       if (state.type === "out") throw new ClusterError("unavailable", NOT_IN_SWARM);

@@ -134,6 +134,7 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
     ...streamHandlers(async (request) => {
       const moves =
         request.protocol === "volume-move" ? await import("./volume-moves.ts") : undefined;
+      const images = request.protocol === "images" ? await host.images.get() : undefined;
       return dialManager(
         request,
         member.tls,
@@ -141,6 +142,7 @@ function sessionHandlers(host: NodeHost, now: LifecycleState, member: Member) {
           http: host.options.serveLine,
           logs: (socket) => serveLogs(socket, host.logSource.open),
           "volume-move": moves && ((socket) => moves.serveMoveStream(host, member, socket)),
+          images: images?.serveStream,
         },
         { managerIds },
       );

@@ -81,9 +81,15 @@ export function startManagerServices(
     tools: () => ({ random, vault, nowMs: host.clock.nowMs() }),
     log: log.child({ component: "deployments" }),
   });
+  const imageSource = async () => (await host.images.get()).manager().source;
   return {
     methods,
-    handlers: { ...check.handlers, ...forManagersOnly(methods, rpc) },
+    handlers: {
+      ...check.handlers,
+      ...forManagersOnly(methods, rpc),
+      "image-record": async (params) => (await imageSource())["image-record"](params),
+      "image-chunk": async (params) => (await imageSource())["image-chunk"](params),
+    },
     logs: createLogRelay({
       sessionOf: rpc.sessionOf,
       isLeader: () => manager.status().isLeader,

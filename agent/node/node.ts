@@ -125,6 +125,7 @@ export function createNode(options: NodeOptions): Node {
       host.encryption.stop();
       host.volumes.stop();
       host.imageCleanup.stop();
+      host.images.stop();
       host.clock.stop();
       await stopNode(life, reason);
       await host.composeThread.close();

@@ -45,6 +45,7 @@ import {
   taskTemplateContext,
   type TemplateContext,
 } from "../../core/objects/template.ts";
+import { engineNameOf } from "../../core/objects/image.ts";
 
 /** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;
@@ -297,6 +298,8 @@ export function stopGraceSeconds(spec: Pick<ContainerSpec, "StopGracePeriod">): 
 
 /** Adds `:latest` to a reference without a tag or digest. Image IDs are returned unchanged. */
 export function imageReference(image: string): string {
+  const engineName = engineNameOf(image);
+  if (engineName !== undefined) return engineName;
   if (image.includes("@") || /^(sha256:)?[0-9a-f]{64}$/.test(image)) return image;
   return /:[^/]+$/.test(image) ? image : `${image}:latest`;
 }

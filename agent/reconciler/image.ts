@@ -4,6 +4,7 @@
  * - A missing image is pulled, and a failed pull fails the task.
  * - An image that is present and pinned by digest or ID is used without contacting the registry.
  * - A tag that is present is pulled again, and a failed pull falls back to the local image.
+ * - An image that the cluster stores is loaded from there if it is missing, whatever the pull policy.
  *
  * `PullPolicy` (label shoal.pull) overrides this: `missing` skips the pull of a present tag, `never` never pulls, and
  * `always` fails the task if the tag cannot be pulled. Before a pull, the layers may be fetched through the image cache
@@ -21,6 +22,7 @@ import { imageReference } from "./container-spec.ts";
 import { isEngineUnavailable } from "../engine/errors.ts";
 import type { Docker } from "./docker.ts";
 import type { Seed } from "./site-seeds.ts";
+import { isClusterReference } from "../../core/objects/image.ts";
 
 export type ImageSpec = Pick<ContainerSpec, "Image" | "PullOptions" | "EngineOptions">;
 
@@ -43,6 +45,8 @@ export type ImageOptions = {
   nowMs?: () => number;
   /** Fetches the image through the cache that nodes on the same LAN share, before the engine pulls it. */
   seed?: Seed;
+  /** Loads an image that the cluster stores into the engine. */
+  loadFromCluster?(reference: string): Promise<void>;
 };
 
 /** The default registry timeout, about equal to the engine's own connection timeout. */
@@ -126,6 +130,11 @@ export function createImages(docker: Docker, options: ImageOptions = {}): Images
   return {
     ensure: async ({ Image, PullOptions, EngineOptions }, onFetch) => {
       const reference = imageReference(Image);
+      if (isClusterReference(Image)) {
+        if (await docker.hasImage(reference)) return;
+        onFetch?.();
+        return options.loadFromCluster?.(Image);
+      }
       const registryAuth = PullOptions?.RegistryAuth;
       // The key includes the credentials, so that a task never shares a pull made with another service's credentials.
       const key = `${reference} ${registryAuth ?? ""}`;

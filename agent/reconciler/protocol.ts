@@ -71,6 +71,8 @@ export type ReconcilerInput =
    * message follows.
    */
   | { type: "image-seeded"; id: number; rateLimit?: string }
+  /** Responds to `cluster-image-wanted`. */
+  | { type: "cluster-image-loaded"; reference: string; error?: string }
   /** Makes starting tasks wait until `release-images` (image-hold.ts). The response is `images-held`. */
   | { type: "hold-images" }
   | { type: "release-images" }
@@ -137,6 +139,8 @@ export type ReconcilerOutput =
   | { type: "image-wanted"; id: number; reference: string; auth?: string }
   /** The pull announced by `image-wanted` has succeeded or failed. */
   | { type: "image-pulled"; id: number }
+  /** The engine lacks an image that the cluster stores. */
+  | { type: "cluster-image-wanted"; reference: string }
   /** A container, which need not be a task's, was removed or disconnected from a network. */
   | { type: "container-gone" }
   /** A volume may have been created or removed. */

@@ -23,6 +23,7 @@ import { drainConnections } from "./tcp-drain.ts";
 import { containerCounters, readHierarchies } from "../usage/cgroups.ts";
 import { hostCounters, spaceOf } from "../usage/host-counters.ts";
 import { type Sampler, startSampler } from "../usage/sampler.ts";
+import { createClusterImageLoads } from "./cluster-image-loads.ts";
 
 /** The tmpfs directory for task files. Task IDs are unique, so several agents on one test host can share it. */
 const TASK_FILES_DIR = "/run/shoal/tasks";
@@ -44,6 +45,7 @@ export function startReconcilerWorker(): void {
     return reconciler;
   };
   const seeds = createSiteSeeds((output) => server.notify(output));
+  const loads = createClusterImageLoads((output) => server.notify(output));
   const imageHold = createImageHold();
   const server = serveWorker<ReconcilerInput, ReconcilerResponse, ReconcilerOutput>(
     async (input) => {
@@ -52,7 +54,9 @@ export function startReconcilerWorker(): void {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
           const docker = createDocker(engineSocket);
-          images = imageHold.guard(createImages(docker, { seed: seeds.seed }));
+          images = imageHold.guard(
+            createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),
+          );
           reconciler = startReconciler({
             docker,
             images,
@@ -106,6 +110,9 @@ export function startReconcilerWorker(): void {
         case "image-answered":
         case "image-seeded":
           seeds.take(input);
+          return undefined;
+        case "cluster-image-loaded":
+          loads.take(input);
           return undefined;
         case "hold-images":
           imageHold.hold();

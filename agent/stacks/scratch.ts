@@ -43,4 +43,5 @@ function* objectsOf(view: ClusterView): Generator<Row> {
   for (const object of view.stacks()) yield { table: "stack", object };
   for (const object of view.volumes()) yield { table: "volume", object };
   for (const object of view.operations()) yield { table: "operation", object };
+  for (const object of view.images()) yield { table: "image", object };
 }

@@ -38,6 +38,8 @@ const PROTOCOLS = {
   logs: { timeoutMs: 3_000, streamsMax: 2_000, openingMax: 32 },
   /** The leader's calls to the two nodes of a volume move (agent/volume-move). */
   "volume-move": { timeoutMs: OPEN_TIMEOUT_MS, streamsMax: 2_000, openingMax: 32 },
+  /** A manager's access to the image layers that a node stores (agent/cluster-images). */
+  images: { timeoutMs: OPEN_TIMEOUT_MS, streamsMax: 2_000, openingMax: 32 },
 };
 export type StreamProtocol = keyof typeof PROTOCOLS;
 export type StreamRequest = RpcMethods["stream-open"]["params"];

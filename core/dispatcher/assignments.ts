@@ -195,6 +195,7 @@ export function sharedKeysOf(
     case "stack":
     case "volume":
     case "operation":
+    case "image":
       return [];
     default:
       return unreachable(change.table);

@@ -390,6 +390,7 @@ function touchedNodes(
       case "stack":
       case "volume":
       case "operation":
+      case "image":
         break;
       default:
         unreachable(change);

@@ -18,10 +18,11 @@ import {
 } from "../placement/filters.ts";
 import { FAILURES_MAX, failureKey, type NodeInfo } from "../placement/node-info.ts";
 import type { ClusterView } from "../store/view.ts";
+import { parseClusterReference } from "../objects/image.ts";
 
 /** The filters whose result does not depend on a node's tasks. */
 const STATIC_FILTERS = FILTERS.filter(({ name }) =>
-  ["ready", "plugin", "encryption", "constraint", "platform"].includes(name),
+  ["ready", "plugin", "encryption", "constraint", "platform", "version"].includes(name),
 );
 /** A service with at most this many eligible nodes searches only those, instead of all nodes in order. */
 const FEW_NODES = 32;
@@ -76,7 +77,15 @@ function groupsOf(view: ClusterView, hosts: Host[], services: readonly MovableTa
     const requirements = requirementsOf(next, view);
     const { Constraints, Platforms, Preferences = [] } = next.spec.Placement ?? {};
     const { plugins, isEncrypted } = requirements;
-    const key = JSON.stringify([Constraints, Platforms, Preferences, plugins, isEncrypted]);
+    const architecture = parseClusterReference(next.spec.ContainerSpec.Image)?.architecture;
+    const key = JSON.stringify([
+      Constraints,
+      Platforms,
+      architecture,
+      Preferences,
+      plugins,
+      isEncrypted,
+    ]);
     const descriptors = Preferences.map(({ Spread }) => Spread.SpreadDescriptor);
     const rules = cache.get(key) ?? rulesOf(hosts, requirements, descriptors);
     cache.set(key, rules);

@@ -11,6 +11,7 @@ import type { ClusterView } from "../store/view.ts";
 import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "./constraint.ts";
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
+import { imageObstacle } from "./image-fit.ts";
 
 /** A task's requirements for a node. */
 export type TaskRequirements = {
@@ -20,6 +21,7 @@ export type TaskRequirements = {
   /** The task's parsed placement constraints, or undefined if one of them is invalid. */
   constraints: readonly Constraint[] | undefined;
   platforms: readonly Platform[];
+  image: string;
   hostPorts: string[];
   /** The maximum number of replicas per node, or 0 for no limit. */
   maxReplicas: number;
@@ -49,6 +51,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     plugins: pluginsOf(task, view),
     constraints: readConstraints(placement?.Constraints ?? []),
     platforms: placement?.Platforms ?? [],
+    image: task.spec.ContainerSpec.Image,
     hostPorts: hostPortsOf(task),
     maxReplicas: placement?.MaxReplicas ?? 0,
     replaces: task.replaces,
@@ -106,8 +109,14 @@ export const FILTERS: readonly Filter[] = [
   },
   {
     name: "platform",
-    check: ({ platforms }, { node }) => supportsPlatform(platforms, node),
+    check: ({ platforms, image }, { node }) =>
+      supportsPlatform(platforms, node) && imageObstacle(image, node) !== "architecture",
     explain: (count) => `unsupported platform on ${nodes(count)}`,
+  },
+  {
+    name: "version",
+    check: ({ image }, { node }) => imageObstacle(image, node) !== "version",
+    explain: (count) => `shoal is too old for cluster images on ${nodes(count)}`,
   },
   {
     name: "host-port",

@@ -2,6 +2,7 @@ import { hasLeft, type NodeObject } from "../objects/node.ts";
 import type { Service } from "../objects/service.ts";
 import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
+import { imageObstacle } from "./image-fit.ts";
 
 /**
  * Decides whether a global service or job should have a task on the node. Returns one of:
@@ -13,7 +14,8 @@ export function nodeFit(service: Service, node: NodeObject): "open" | "closed" |
   const placement = service.spec.TaskTemplate.Placement;
   const matchesPlacement =
     matchesConstraints(placement?.Constraints ?? [], node) &&
-    supportsPlatform(placement?.Platforms ?? [], node);
+    supportsPlatform(placement?.Platforms ?? [], node) &&
+    imageObstacle(service.spec.TaskTemplate.ContainerSpec.Image, node) === undefined;
   if (!matchesPlacement || hasLeft(node) || node.spec.Availability === "drain") return "barred";
   const isOpen = node.status.state === "ready" && node.spec.Availability === "active";
   return isOpen ? "open" : "closed";

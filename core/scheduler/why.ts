@@ -33,6 +33,8 @@ import {
   type SlotReservation,
   type NodeInfo,
 } from "../placement/node-info.ts";
+import { parseClusterReference } from "../objects/image.ts";
+import { imageObstacle } from "../placement/image-fit.ts";
 
 export type NodeReason = {
   filter: Filter["name"];
@@ -159,7 +161,13 @@ function costOf(verdict: NodeVerdict): number {
   return cost;
 }
 /** The filters whose failures are hard for a user to fix. */
-const HARD_TO_FIX: ReadonlySet<string> = new Set(["ready", "platform", "plugin", "encryption"]);
+const HARD_TO_FIX: ReadonlySet<string> = new Set([
+  "ready",
+  "platform",
+  "version",
+  "plugin",
+  "encryption",
+]);
 
 type Situation = { view: ClusterView; task: Task; requirements: TaskRequirements; info: NodeInfo };
 
@@ -210,6 +218,11 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
         .map((item) => ({ filter, ...constraintReason(item, node) }));
     case "platform": {
       const { Architecture = "?", OS = "?" } = node.description?.Platform ?? {};
+      const pinned = parseClusterReference(requirements.image);
+      if (pinned && imageObstacle(requirements.image, node) === "architecture") {
+        const text = `the node's platform is ${OS}/${Architecture}, but the image was built for linux/${pinned.architecture}`;
+        return [{ filter, text, fix: "build the image for the node's platform" }];
+      }
       const required = requirements.platforms.map(
         (item) => `${item.OS || "any"}/${item.Architecture || "any"}`,
       );
@@ -221,6 +234,14 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
         },
       ];
     }
+    case "version":
+      return [
+        {
+          filter,
+          text: "the node's shoal is too old to run images that the cluster stores",
+          fix: "upgrade shoal on the node",
+        },
+      ];
     case "host-port":
       return requirements.hostPorts
         .filter((port) => info.hostPorts.has(port))

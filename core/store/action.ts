@@ -14,6 +14,7 @@ import type { Stack } from "../objects/stack.ts";
 import type { Task, TaskStatus } from "../objects/task.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
+import type { ClusterImage } from "../objects/image.ts";
 
 export type Tables = {
   cluster: Cluster;
@@ -27,6 +28,7 @@ export type Tables = {
   stack: Stack;
   volume: Volume;
   operation: Operation;
+  image: ClusterImage;
 };
 export type TableName = keyof Tables;
 

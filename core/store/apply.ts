@@ -69,6 +69,7 @@ const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
   stack: ["spec", "revisions"],
   volume: ["nodeId", "name", "hostname", "users"],
   operation: ["details", "title", "state", "message", "locks", "fenced"],
+  image: ["tags", "repository", "isKept", "architecture", "config", "layers", "copies", "usedAtMs"],
 };
 const METADATA_FIELDS: ReadonlySet<string> = new Set([
   "id",

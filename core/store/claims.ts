@@ -48,6 +48,7 @@ export function volumeNameClaim(name: string): string {
  * - `address/<network>/<address>`
  * - `attached/<network>/<node>`
  * - `lock/…`, for a running operation, and `volume-name/<name>`, which is shared
+ * - `image-tag/<stack>/<tag>`
  * - `vni/…`, `node-index/…` and `mesh-address/…`
  * - `ingress` and `cluster`, because there may be only one ingress network and one cluster object
  */
@@ -86,6 +87,10 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return { exclusive: [nameClaim(row.table, row.object.spec.Name)], shared: [] };
     case "volume":
       return { exclusive: [], shared: [volumeNameClaim(row.object.name)] };
+    case "image": {
+      const { stack = "", tags } = row.object;
+      return { exclusive: tags.map((tag) => `image-tag/${stack}/${tag}`), shared: [] };
+    }
     case "operation": {
       const locks = row.object.state === "running" ? row.object.locks : [];
       return { exclusive: locks.map((lock) => `lock/${lock}`), shared: [] };

@@ -27,6 +27,7 @@ export const TABLE_NAMES = [
   "stack",
   "volume",
   "operation",
+  "image",
 ] as const satisfies readonly TableName[];
 
 /** One object with the name of its table. */
@@ -146,6 +147,8 @@ export function createMemoryRows(): MemoryRows {
     volumesByNode: (id) => withPrefix(table("volume").sorted.list, id),
     operation: (id) => table("operation").byId.get(id),
     operations: () => readList(table("operation").sorted),
+    image: (id) => table("image").byId.get(id),
+    images: () => readList(table("image").sorted),
 
     get: (name, id) => table(name).byId.get(id),
     put,
@@ -213,6 +216,7 @@ function emptyTables(): { [T in TableName]: Table<T> } {
     stack: empty<"stack">(),
     volume: empty<"volume">(),
     operation: empty<"operation">(),
+    image: empty<"image">(),
   };
 }
 

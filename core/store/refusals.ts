@@ -266,6 +266,7 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
     case "stack":
     case "volume":
     case "operation":
+    case "image":
       // A service can be removed while it still has tasks. The orchestrator then stops and removes them.
       return undefined;
     case "network":

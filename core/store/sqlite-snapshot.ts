@@ -90,6 +90,7 @@ export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body
     stack: view.stacks(),
     volume: view.volumes(),
     operation: view.operations(),
+    image: view.images(),
   };
   for (const table of TABLE_NAMES) {
     for (const object of lists[table]) yield { table, body: JSON.stringify(object) };

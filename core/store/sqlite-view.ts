@@ -83,6 +83,8 @@ export function createSqliteView(
     volumesByNode: (id) => volumesBetween(`${id}.`, `${id}/`),
     operation: prepareGet("operation", "id = ?"),
     operations: prepareList("operation"),
+    image: prepareGet("image", "id = ?"),
+    images: prepareList("image"),
   };
   return {
     at: (index) => ({

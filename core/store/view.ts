@@ -14,6 +14,7 @@ import type { Stack } from "../objects/stack.ts";
 import type { Task } from "../objects/task.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
+import type { ClusterImage } from "../objects/image.ts";
 
 export type ClusterView = {
   /** Index of the last applied entry that this view contains. */
@@ -50,6 +51,8 @@ export type ClusterView = {
   volumesByNode(nodeId: string): readonly Volume[];
   operation(id: string): Operation | undefined;
   operations(): readonly Operation[];
+  image(id: string): ClusterImage | undefined;
+  images(): readonly ClusterImage[];
 };
 
 /** The subset of the view that is needed to compute the status of a service's tasks. */

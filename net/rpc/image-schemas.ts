@@ -1,5 +1,6 @@
-/** The schema of the RPC with which a node asks which of its images are unused (agent/image-cleanup/DESIGN.md). */
+/** The schemas of the RPCs for image cleanup (agent/image-cleanup) and cluster images (agent/cluster-images). */
 import { z } from "zod";
+import { LAYER_DIGEST } from "./schemas.ts";
 
 export const IMAGES_PER_REQUEST_MAX = 20;
 /** An image with more tags and digests is never removed. */
@@ -12,3 +13,15 @@ const localImage = z.object({ id: name, names: z.array(name).max(IMAGE_NAMES_MAX
 export type LocalImage = z.output<typeof localImage>;
 
 export const localImages = z.object({ images: z.array(localImage).max(IMAGES_PER_REQUEST_MAX) });
+
+export const DIGESTS_PER_REQUEST_MAX = 5_000;
+
+const digest = z.string().regex(LAYER_DIGEST);
+export const blobDigests = z.object({ digests: z.array(digest).max(DIGESTS_PER_REQUEST_MAX) });
+export const clusterImageId = z.object({ id: z.string().regex(/^[0-9a-f]{64}$/) });
+export const imageChunkRequest = clusterImageId.extend({
+  digest,
+  at: z.int().nonnegative(),
+  length: z.int().positive(),
+  compress: z.boolean(),
+});

@@ -13,7 +13,7 @@ import {
   type NoteDeclaration,
   returns,
 } from "./declare.ts";
-import { localImages } from "./image-schemas.ts";
+import { blobDigests, clusterImageId, imageChunkRequest, localImages } from "./image-schemas.ts";
 import { type FanOutMethods, type QueryMethods, queryMethodDeclarations } from "./node-queries.ts";
 import type {
   LayerPart,
@@ -49,6 +49,7 @@ import {
 } from "./schemas.ts";
 import { volumeReport } from "./volume-schemas.ts";
 import type { ShutdownProgress } from "../../core/objects/host-shutdown.ts";
+import type { ClusterImage } from "../../core/objects/image.ts";
 
 export type * from "./payloads.ts";
 
@@ -296,6 +297,24 @@ const PROTOCOL_METHODS = {
    * 0.2.0 do not have this method.
    */
   "unneeded-images": { role: "worker", params: localImages, result: returns<{ ids: string[] }>() },
+  /** Returns those of the caller's blobs of cluster images that it can delete (agent/cluster-images/DESIGN.md). */
+  "unneeded-blobs": {
+    role: "worker",
+    params: blobDigests,
+    result: returns<{ digests: string[] }>(),
+  },
+  /** Returns the record of a cluster image. Every manager of feature level 3 responds, also without a quorum. */
+  "image-record": {
+    role: "worker",
+    params: clusterImageId,
+    result: returns<{ image: ClusterImage }>(),
+  },
+  /** Returns at most `length` bytes of one of the image's blobs. Call it on a connection that carries no session. */
+  "image-chunk": {
+    role: "worker",
+    params: imageChunkRequest,
+    result: returns<{ bytes: Uint8Array; isCompressed: boolean }>(),
+  },
   /** Marks the caller's node down at once because it is leaving. A manager is first removed from Raft. */
   "node-leave": { role: "worker", params: z.object({ force: z.boolean() }), result: returns() },
   /**

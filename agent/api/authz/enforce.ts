@@ -29,7 +29,7 @@ import {
 } from "../remote/container-calls.ts";
 import { findById, findByName, type FoundContainer } from "../remote/find-container.ts";
 import { scopedView } from "./stack-scope.ts";
-import { routedPath, upstreamOf } from "../request/paths.ts";
+import { routedPath, splitVersion, upstreamOf } from "../request/paths.ts";
 import type { UpstreamName } from "../request/proxy-routes.ts";
 import { readExecId } from "../remote/remote-containers.ts";
 import type { ProxyUpstreams, ProxyRejection, Forwarding } from "../proxy/connection.ts";
@@ -149,18 +149,19 @@ const AMBIGUOUS_PATH: ProxyRejection = {
  */
 function isAmbiguous(target: string): boolean {
   const [path = ""] = target.split("?");
-  // Allow `%2F` in registry lookups, because image names contain slashes. This is safe because these requests go to the
-  // engine, which decodes the path exactly as shoal's role check does.
-  const isImageLookup = routedPath(target).startsWith("/distribution/");
+  // Allow `%2F` in registry lookups, because image names contain slashes. This is safe because the path is a lookup
+  // both before and after decoding.
+  const isImageLookup = [splitVersion(target).path, routedPath(target)].every((spelling) =>
+    spelling.startsWith("/distribution/"),
+  );
   return path.includes("\\") || (/%2f/i.test(path) && !isImageLookup);
 }
 
 /**
- * Chooses the server for a non-admin user's request. The engine cannot filter its responses by user, so only registry
- * lookups go to it directly. Everything else goes to shoal's own servers.
+ * Chooses the server for a non-admin user's request. The engine cannot filter its responses by user, so every request
+ * goes to shoal's own servers.
  */
 function filteringUpstream({ method, target }: RequestHead): UpstreamName {
-  if (routedPath(target).startsWith("/distribution/")) return "engine";
   return upstreamOf(method, target, true) === "streams" ? "streams" : "inner";
 }
 

@@ -14,6 +14,8 @@ import type { EventLogEntry } from "../../event-log/entry.ts";
 import { type Caller, isInStackScope } from "../../specs/access.ts";
 import { findService, findTask } from "../../specs/request/lookup.ts";
 import { currentCaller, isStackInScope } from "../request/caller.ts";
+import type { ClusterImage } from "../../../core/objects/image.ts";
+import { isVisibleImage } from "./image-ownership.ts";
 
 export function isServiceInScope({ spec }: Pick<Service, "spec">): boolean {
   return isStackInScope(spec.Labels?.[STACK_LABEL]);
@@ -49,6 +51,7 @@ export function scopedView(
     isInStackScope(spec.Labels?.[STACK_LABEL], stacks);
   const isTaskVisible = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
   const isOperationVisible = ({ stack }: Operation) => isInStackScope(stack, stacks);
+  const isImageVisible = (image: ClusterImage) => isVisibleImage(image, stacks);
   const isNetworkVisible = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
   const ifInScope = <T extends Parameters<typeof isInScope>[0]>(object?: T) =>
     keepIf<T>(isInScope)(object);
@@ -73,6 +76,8 @@ export function scopedView(
     configs: () => view.configs().filter(isInScope),
     operation: (id) => keepIf(isOperationVisible)(view.operation(id)),
     operations: () => view.operations().filter(isOperationVisible),
+    image: (id) => keepIf(isImageVisible)(view.image(id)),
+    images: () => view.images().filter(isImageVisible),
   };
 }
 

@@ -27,6 +27,7 @@ import {
   scopeDeniedMessage,
 } from "../../specs/access.ts";
 import { foreignUseProblem, reservedNameProblem, type Scope } from "./stack-ownership.ts";
+import { foreignImageProblem } from "./image-ownership.ts";
 
 /** The spec fields that are lists whose order does not matter. The Docker CLI re-sorts some of them on every update. */
 const UNORDERED: ReadonlySet<string> = new Set([
@@ -97,6 +98,7 @@ export function authorizeActions(
     };
     const checkSpec = (spec: ServiceSpec, current: ServiceSpec | undefined, detail = "") => {
       requireScope(scope && foreignUseProblem(scope, spec, current), detail);
+      requireScope(scope && foreignImageProblem(view, scope.stacks, spec, service?.before), detail);
       const hostPrivilege = addedHostPrivilege(view, spec, current);
       if (hostPrivilege) requireRole("all", `${detail} with host access (${hostPrivilege})`);
     };
@@ -175,14 +177,14 @@ function objectOf(view: ClusterView, table: TableName, id: string): ClusterObjec
   if (table === "service" || table === "network" || table === "secret" || table === "config") {
     return view[table](id);
   }
-  if (table === "volume" || table === "operation") {
+  if (table === "volume" || table === "operation" || table === "image") {
     const object = view[table](id);
     return object && inStack(object);
   }
   return table === "stack" || table === "node" ? view[table](id) : undefined;
 }
 
-/** Volumes and operations have no spec. This gives them the stack label by which other objects are checked. */
+/** Volumes, operations and images have no spec. This gives them the stack label by which other objects are checked. */
 function inStack({ stack }: { stack?: string }): ClusterObject {
   return { spec: { Labels: stack === undefined ? {} : { [STACK_LABEL]: stack } } };
 }
@@ -263,7 +265,7 @@ function ownerProblem(scope: Scope, { table, name, before, after }: Step): strin
   if (!isInStackScope(stackOf(table, after), stacks)) {
     return `the ${table}'s label ${STACK_LABEL} must name one of your stacks`;
   }
-  const hasOwnName = table !== "stack" && table !== "volume" && table !== "operation";
+  const hasOwnName = !["stack", "volume", "operation", "image"].includes(table);
   return before || !hasOwnName ? undefined : reservedNameProblem(scope, name);
 }
 

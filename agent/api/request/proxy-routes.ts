@@ -251,7 +251,9 @@ export const PROXY_ROUTES = {
     path: "/distribution/:name{.+}/json",
     role: "steer",
     scope: "filtered",
-    upstream: "engine",
+    upstream: "inner",
+    isEngineOnWorkers: true,
+    canEngineRespond: () => true,
   },
   buildSession: {
     method: "POST",

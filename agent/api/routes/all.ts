@@ -10,6 +10,7 @@ import { CONTAINER_LIST_ROUTES } from "./container-list.ts";
 import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
 import { EVENT_LOG_ROUTES } from "./event-log.ts";
 import { EVENT_ROUTES } from "./events.ts";
+import { IMAGE_ROUTES } from "./images.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
@@ -42,6 +43,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...SECRET_AND_CONFIG_ROUTES,
   ...EVENT_LOG_ROUTES,
   ...EVENT_ROUTES,
+  ...IMAGE_ROUTES,
   ...LOG_ROUTES,
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,

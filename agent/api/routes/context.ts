@@ -11,6 +11,7 @@ import { currentCaller } from "../request/caller.ts";
 import { authorizeActions } from "../authz/write-policy.ts";
 import { asControlError } from "../../specs/request/problem.ts";
 import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
+import { imageUseActions } from "./image-use.ts";
 
 export type ApiContext = {
   deps: ApiDeps;
@@ -40,7 +41,8 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
     await context.deps.read((view) => authorizeActions(view, actions, caller));
   }
   try {
-    await context.deps.propose(actions, caller?.name);
+    const all = [...actions, ...imageUseActions(actions, context.deps.nowMs())];
+    await context.deps.propose(all, caller?.name);
   } catch (error) {
     throw asControlError(error);
   }

@@ -9,6 +9,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import { imageReference } from "../../reconciler/container-spec.ts";
 import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
 import type { Engine } from "../../engine/client.ts";
+import { isClusterReference } from "../../../core/objects/image.ts";
 
 /** From this API version on, clients resolve image tags to digests themselves. */
 export const CLIENT_PINS_SINCE = "1.30";
@@ -28,6 +29,7 @@ export async function pinImage(
 ): Promise<{ spec: ServiceSpec; warnings: string[] }> {
   const { Image } = spec.TaskTemplate.ContainerSpec;
   const reference = imageReference(Image);
+  if (isClusterReference(Image)) return { spec, warnings: [] };
   // An invalid reference must not be put into an engine URL. Spec validation rejects it later.
   if (Image === "" || !/^[\w.:/[\]-]+$/.test(reference) || reference.includes(".."))
     return { spec, warnings: [] };

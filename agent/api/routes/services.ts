@@ -18,7 +18,7 @@ import {
   parseFilters,
 } from "../../specs/request/filters.ts";
 import { goTime, parseFlag, parseVersion } from "../../specs/request/go-values.ts";
-import { findScopedService, isServiceInScope } from "../authz/stack-scope.ts";
+import { findScopedService, isServiceInScope, scopedView } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { CLIENT_PINS_SINCE, pinImage } from "./pin-image.ts";
@@ -45,6 +45,7 @@ import { droppedFieldWarnings, specWarnings } from "../../specs/validate/spec-wa
 import { isOlder } from "../../engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
 import { route } from "./route.ts";
+import { resolveServiceImage } from "./image-names.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
 
@@ -140,7 +141,7 @@ export const SERVICE_ROUTES = [
         );
         return c.json({ Warnings: null });
       }
-      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c);
+      const { spec: requestedSpec, warnings } = await readPinnedSpec(context, c, ref);
       const requestAuth = registryAuth(c);
       const auth = sealedAuth(deps.vault, requestAuth);
       const authFrom = c.req.query("registryAuthFrom") || "spec";
@@ -265,13 +266,27 @@ async function unknownNetworkError(context: ApiContext, ref: string): Promise<Cl
   );
 }
 
-/** Reads the spec of a create or update request, and pins its image to a digest for old clients. */
-async function readPinnedSpec(context: ApiContext, c: Context) {
+/**
+ * Reads the spec of a request that creates a service or updates the service `ref`. Pins the names of cluster images,
+ * and for old clients also other images.
+ */
+async function readPinnedSpec(context: ApiContext, c: Context, ref?: string) {
   const parsed = await readServiceSpec(c);
-  const spec = normaliseServiceSpec(parsed);
+  const written = normaliseServiceSpec(parsed);
+  const { spec, needsRegistry } = await context.deps.read((view) => {
+    const images = scopedView(view).images();
+    const current =
+      ref === undefined || images.length === 0 ? undefined : findScopedService(view, ref).spec;
+    // An update that leaves the image alone, such as scaling, must not switch to an image that was pushed since.
+    const isSame =
+      current?.TaskTemplate.ContainerSpec.Image === written.TaskTemplate.ContainerSpec.Image;
+    return isSame || images.length === 0
+      ? { spec: written, needsRegistry: false }
+      : resolveServiceImage(images, written);
+  });
   const warnings = droppedFieldWarnings(parsed);
   // Skip pinning if the client pins images itself, or if the service runs a plugin rather than an image.
-  if (clientSupports(c, CLIENT_PINS_SINCE) || spec.TaskTemplate.PluginSpec)
+  if ((clientSupports(c, CLIENT_PINS_SINCE) && !needsRegistry) || spec.TaskTemplate.PluginSpec)
     return { spec, warnings };
   const pinned = await pinImage(context.engine, spec, registryAuth(c));
   return { spec: pinned.spec, warnings: [...warnings, ...pinned.warnings] };

@@ -7,7 +7,7 @@ import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 import type { DesiredStack, Options } from "./stack-request.ts";
-import { type Images, imagesOf, authsOf } from "./stack-images.ts";
+import { type Images, imagesOf, authsOf, requireBuilt, withImageNotes } from "./stack-images.ts";
 import { type PlanResponse, renderPlan } from "./stack-responses.ts";
 
 /**
@@ -39,7 +39,7 @@ export async function makePlan(
   images?: Images,
 ): Promise<StackPlan> {
   const { deps } = context;
-  const resolved = images ?? (await imagesOf(context, desired, options));
+  const resolved = images ?? (await imagesOf(context, name, desired, options));
   const authOf = authsOf(options);
   const deployment: StackDeployment = {
     ...desired,
@@ -53,7 +53,11 @@ export async function makePlan(
   const plan = await deps.read((view) =>
     planStack(view, deployment, { random: deps.random, nowMs: deps.nowMs(), vault: deps.vault }),
   );
-  return { ...plan, warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings] };
+  return {
+    ...plan,
+    changes: withImageNotes(plan.changes, resolved),
+    warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings],
+  };
 }
 
 function supervisionOf({ OnFailure, StableSeconds, TimeoutSeconds }: Options): Supervision {
@@ -81,7 +85,8 @@ export async function deploy(
   options: Options,
 ): Promise<PlanResponse> {
   return planAndPropose(context, async () => {
-    const images = await imagesOf(context, desired, options);
+    const images = await imagesOf(context, name, desired, options);
+    requireBuilt(images);
     return async () => {
       const plan = await makePlan(context, name, desired, options, images);
       if (options.Token !== "" && options.Token !== plan.token) {

@@ -177,4 +177,5 @@ export type Options = Pick<
   | "StableSeconds"
   | "TimeoutSeconds"
   | "Canary"
->;
+> &
+  Partial<Pick<StackRequest, "BuiltImages">>;

@@ -22,6 +22,7 @@ import {
 } from "./backup-commands.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
+import { addImageCommands } from "./image-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
 import { addVolumeMoveCommand } from "./volume-move-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
@@ -63,6 +64,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addVolumeMoveCommand(volume);
   addVolumeBackupCommands(volume);
   addClusterBackupCommands(program);
+  addImageCommands(program);
   addOperationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);

@@ -1,31 +1,148 @@
 /** Pushes an image from the client to the cluster's image store (agent/cluster-images/DESIGN.md). */
+import { text } from "node:stream/consumers";
+import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
-import type { ApiClient } from "../api-client.ts";
+import { parseJson } from "../../../core/parse-json.ts";
+import { sizeText } from "../../../core/size-text.ts";
+import { encodeChunk } from "../../cluster-images/chunks.ts";
+import { requireTag } from "../../cluster-images/names.ts";
+import { blobDigest, type PushResponse } from "../../cluster-images/protocol.ts";
+import {
+  type PushTarget,
+  type SendOptions,
+  type SendResult,
+  sendImage,
+} from "../../cluster-images/send.ts";
+import { type ApiClient, type CallOptions, textOf } from "../api-client.ts";
+import { exitCodeOf, type LocalDocker, localDocker } from "../build/local-docker.ts";
 import type { Progress } from "../cli/progress.ts";
+
+/** Long enough for the manager to verify a large layer on a slow disk. */
+const REQUEST_TIMEOUT_MS = 4 * 60_000;
+
+const inspectSchema = z.tuple([
+  z.object({ Id: blobDigest, RootFS: z.object({ Layers: z.array(blobDigest).default([]) }) }),
+]);
 
 export type PushOptions = {
   /** The name in the cluster, such as `shop-web:latest`. */
   name: string;
   /** The stack that owns the image. Without it, every stack can use the image. */
   stack?: string;
+  /** Keeps the image for as long as it has this name. By default it is removed once no service needs it. */
+  keep?: boolean;
   progress: Pick<Progress, "update">;
 };
 
 /** `reference` pins the image by content. Use it as a service's image, or in `BuiltImages`. */
-export type PushResult = { reference: string; layersSent: number; bytesSent: number };
+export type PushResult = SendResult;
 
 /** Sends the layers that the cluster lacks. `archive` returns the output of `docker save`, and may be called again. */
 export async function pushImage(
-  _api: ApiClient,
-  _options: PushOptions & { archive: () => AsyncIterable<Uint8Array> },
+  api: Pick<ApiClient, "request">,
+  options: PushOptions & Pick<SendOptions, "archive" | "inspected">,
 ): Promise<PushResult> {
-  throw new ClusterError("not-implemented", "Pushing images is not implemented yet");
+  const { name, stack, keep = false, progress, archive, inspected } = options;
+  requireTag(name);
+  const show = (state: string, detail?: string) =>
+    progress.update(`push ${name}`, `${name}: ${state}`, detail);
+  const result = await sendImage(apiTarget(api, stack), {
+    Name: name,
+    Stack: stack,
+    Keep: keep,
+    archive,
+    ...(inspected ? { inspected } : {}),
+    onProgress: show,
+  });
+  const { layersSent, bytesSent, warnings } = result;
+  const layers = `${layersSent} ${layersSent === 1 ? "layer" : "layers"}`;
+  show(
+    layersSent === 0 ? "the cluster has all layers" : `pushed ${layers} (${sizeText(bytesSent)})`,
+  );
+  for (const warning of warnings) progress.update(`push ${name} ${warning}`, `Warning: ${warning}`);
+  return result;
 }
 
 /** Pushes `image`, a name or ID in the client's own Docker. Skips `docker save` if the cluster has the image. */
 export async function pushLocalImage(
-  _api: ApiClient,
-  _options: PushOptions & { image: string },
+  api: Pick<ApiClient, "request">,
+  options: PushOptions & { image: string; docker?: LocalDocker },
 ): Promise<PushResult> {
-  throw new ClusterError("not-implemented", "Pushing images is not implemented yet");
+  requireTag(options.name);
+  const docker = options.docker ?? (await localDocker());
+  if (!docker) {
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot push ${options.image}: no Docker Engine that you may use is running on this machine. Start Docker, or select a Docker context with SHOAL_BUILDER`,
+    );
+  }
+  const output = await docker.run(["image", "inspect", "--", options.image]);
+  const [found] = inspectSchema.safeParse(parseJson(output)).data ?? [];
+  if (!found)
+    throw new ClusterError(
+      "docker",
+      `Cannot read the output of "docker image inspect ${options.image}"`,
+    );
+  // Save by ID: a name without a tag would select all tags, and a concurrent build could move the name.
+  const archive = () => save(docker, found.Id);
+  return pushImage(api, {
+    ...options,
+    archive,
+    inspected: { ID: found.Id, Layers: found.RootFS.Layers },
+  });
+}
+
+async function* save(docker: LocalDocker, id: string): AsyncGenerator<Uint8Array> {
+  const child = docker.spawn(["save", id]);
+  child.stdin.end();
+  const ended = Promise.all([exitCodeOf(child), text(child.stderr)]);
+  ended.catch(() => undefined);
+  try {
+    yield* child.stdout as AsyncIterable<Uint8Array>;
+    const [code, stderr] = await ended;
+    if (code !== 0)
+      throw new ClusterError(
+        "docker",
+        `"docker save" failed: ${stderr.trim() || `exit code ${code}`}`,
+      );
+  } finally {
+    child.kill();
+  }
+}
+
+function apiTarget(api: Pick<ApiClient, "request">, stack: string | undefined): PushTarget {
+  let hasResponded = false;
+  const call = async (path: string, options: CallOptions): Promise<unknown> => {
+    try {
+      const signal = AbortSignal.timeout(REQUEST_TIMEOUT_MS);
+      const body = await textOf(await api.request(path, { ...options, signal }));
+      hasResponded = true;
+      return JSON.parse(body);
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      const isTemporary = error.code === "unavailable" || error.details["status"] === 503;
+      // A wrong address or a worker would only fail again, so the first request is not repeated.
+      const code = isTemporary && hasResponded ? "unavailable" : "docker";
+      throw new ClusterError(code, error.message, { details: error.details, cause: error });
+    }
+  };
+  return {
+    push: async (body) =>
+      (await call("/shoal/v1/images", { method: "POST", body })) as PushResponse,
+    upload: async ({ digest, size, at, bytes }) => {
+      const chunk = await encodeChunk(bytes);
+      const query = new URLSearchParams({
+        size: String(size),
+        offset: String(at),
+        ...(stack === undefined ? {} : { stack }),
+        ...(chunk.isCompressed ? { encoding: "zstd" } : {}),
+      });
+      const path = `/shoal/v1/images/layers/${digest}?${query.toString()}`;
+      const state = (await call(path, { method: "PUT", body: chunk.bytes })) as {
+        Offset: number;
+        Complete: boolean;
+      };
+      return { offset: state.Offset, isComplete: state.Complete, sentBytes: chunk.bytes.length };
+    },
+  };
 }

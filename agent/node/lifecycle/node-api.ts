@@ -25,6 +25,8 @@ import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts"
 import type { Vault } from "../../sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
+import type { createReceiver } from "../../cluster-images/receive.ts";
+import type { ImageStore } from "../../cluster-images/store.ts";
 
 /** The earliest expiry among the API's TLS certificates, and the file that contains that certificate. */
 export type ApiCertificateExpiry = { notAfterMs: number; path: string };
@@ -210,6 +212,11 @@ export type ApiDeps = {
    * an argument when the whole state has been replaced.
    */
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
+  /**
+   * Returns the receiving side of image pushes (agent/cluster-images).
+   * @throws {ClusterError} with code `unavailable` if this node is not a manager.
+   */
+  images(): Promise<{ push: ReturnType<typeof createReceiver>; upload: ImageStore["upload"] }>;
   /** Appends to this manager's event log. Does nothing on a worker. */
   writeEventLog(entry: EventLogEntry): void;
   /**

@@ -36,11 +36,16 @@ import { createNodeClock, type NodeClock } from "../certificates/clock.ts";
 import { type ComposeThread, createComposeThread } from "../local/compose-thread.ts";
 import { type EncryptionReport, startEncryptionReport } from "../local/encryption-report.ts";
 import type { LifecycleCore, LifecycleState } from "./context.ts";
-import { type LocalComponents, startLocalComponents } from "../local/components.ts";
+import {
+  clusterImagesDir,
+  type LocalComponents,
+  startLocalComponents,
+} from "../local/components.ts";
 import type { ApiCertificateExpiry } from "./node-api.ts";
 import { useClock } from "./member.ts";
 import { withLocalFallback } from "./own-address.ts";
 import { identityOf, managerOf, otherManagers } from "./state.ts";
+import { type LazyImageStore, startImageStore } from "./image-store.ts";
 
 const REPORT_TIMEOUT_MS = 5_000;
 
@@ -87,6 +92,8 @@ export type NodeHost = {
   /** Loads the code that measures and deletes volumes. */
   volumeQueries(): Promise<VolumeQueries>;
   readonly imageCleanup: ImageCleanupSchedule;
+  /** The images that the cluster stores. */
+  readonly images: LazyImageStore;
   readonly logSource: LogSource;
   readonly doctor: NodeDoctor;
   /**
@@ -164,6 +171,18 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     onSet: () => sessionOf(now)?.descriptionChanged(),
     log: log.child({ component: "clock" }),
   });
+  const hostClock = {
+    ...clock,
+    connect: withLocalFallback(clock.connect, () => identityOf(now.state)),
+  };
+  const images = startImageStore({
+    dir: clusterImagesDir(dataDir),
+    engineSocket,
+    now,
+    clock: hostClock,
+    random: options.random,
+    log: log.child({ component: "images" }),
+  });
   return {
     options,
     dataDir,
@@ -188,7 +207,8 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     doctor: createDoctor(options, now),
     countConnections: createConnectionCount(() => loadTable(join(dataDir, "mesh"))),
     composeThread: createComposeThread(() => options.spawn("compose")),
-    clock: { ...clock, connect: withLocalFallback(clock.connect, () => identityOf(now.state)) },
+    clock: hostClock,
+    images,
     clusterEvents: createClusterEvents(clock.nowMs),
     specVersions: createSpecVersions(),
     taskListeners: new Set(),
@@ -211,6 +231,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
           random: options.random,
           confirmedMs: clock.confirmedMs,
         },
+        loadClusterImage: async (reference) => (await images.get()).load(reference),
         onContainerGone: attachments.containerGone,
         onVolumesChanged: volumes.volumesChanged,
         onStatuses: ({ statuses, areAll }) => sessionOf(now)?.reportStatuses(statuses, areAll),

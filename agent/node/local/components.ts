@@ -38,6 +38,7 @@ import type {
   ReconcilerOutput,
 } from "../../reconciler/protocol.ts";
 import { type SpawnWorker, workerClient } from "../../host/worker-client.ts";
+import { reasonOf } from "../../../core/errors.ts";
 
 /**
  * The maximum number of pending acknowledgements to the leader. Each is pending until the mesh thread has applied its
@@ -112,6 +113,8 @@ type LocalOptions = OfflineOptions & {
   /** Path of the agent's Docker API socket. If absent, the reconciler creates no containers. */
   apiSocket?: string;
   meshBackend: "auto" | BackendName;
+  /** Loads an image that the cluster stores into the engine. */
+  loadClusterImage?(reference: string): Promise<void>;
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
   /** Called when a volume may have been created or removed. */
@@ -168,6 +171,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
+    else if (output.type === "cluster-image-wanted")
+      void loadClusterImage(options, output.reference, reconciler.notify);
     else if (output.type === "volumes-changed") options.onVolumesChanged?.();
     else if (output.type === "container-gone") {
       options.onContainerGone();
@@ -268,6 +273,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
         return;
       }
       await rm(layersDir(dataDir), { recursive: true, force: true });
+      await rm(clusterImagesDir(dataDir), { recursive: true, force: true });
       // Run every cleanup step even if one fails. For example, removing a network fails if a standalone container still
       // uses it.
       containerDns?.stop();
@@ -372,6 +378,24 @@ function logOutage(log: Logger, outage: EngineOutage | undefined): void {
   }
   const text = `${describeOutage(outage)}: this node accepts no tasks until you ${outageRemedy("this host")}`;
   log.warn({ reason: outage.reason }, text);
+}
+
+async function loadClusterImage(
+  options: LocalOptions,
+  reference: string,
+  notify: (input: ReconcilerInput) => void,
+): Promise<void> {
+  try {
+    await options.loadClusterImage?.(reference);
+    notify({ type: "cluster-image-loaded", reference });
+  } catch (error) {
+    notify({ type: "cluster-image-loaded", reference, error: reasonOf(error) });
+  }
+}
+
+/** Returns the directory of the layers that this node stores for the cluster (agent/cluster-images). */
+export function clusterImagesDir(dataDir: string): string {
+  return join(dataDir, "images");
 }
 
 /** Returns the directory of the cached image layers that this host shares with other hosts at its location. */

@@ -45,6 +45,7 @@ import { requireLabels } from "./new-labels.ts";
 import { controlError } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
 import { sizeProblem, startProblem } from "./startable.ts";
+import { validateClusterImage } from "./cluster-image.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
 const NAME_LENGTH_MAX = 63;
@@ -212,6 +213,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   const tooLarge = sizeProblem(spec);
   if (tooLarge !== undefined) refuse(tooLarge);
   validateTaskSpec(spec.TaskTemplate);
+  validateClusterImage(view, spec, service?.spec);
   validateCount(spec.Mode);
   if (isJob(spec)) {
     if (spec.UpdateConfig) refuse("Jobs may not have an update config");

@@ -33,6 +33,8 @@ import type { StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { createMemoryRows, type MemoryRows } from "../../../core/store/memory-rows.ts";
+import { createReceiver } from "../../../agent/cluster-images/receive.ts";
+import { createImageStore } from "../../../agent/cluster-images/store.ts";
 
 export const NODE_ID = "node1aaaaaaaaaaaaaaaaaaaa";
 export const CLUSTER_ID = "cluster1aaaaaaaaaaaaaaaaa";
@@ -96,6 +98,9 @@ export function createFakePorts(engineSocket: string): FakePorts {
   const vault = openVault(vaultDir);
   vault.createKey(START_MS);
   rmSync(vaultDir, { recursive: true });
+  const store = createImageStore({ dir: join(dirname(engineSocket), "images") });
+  // The one store stands for the disks of all nodes.
+  const receiver = createReceiver({ selfId: NODE_ID, store, holderOf: () => store });
   const ports: FakePorts = {
     vault,
     rows,
@@ -188,6 +193,10 @@ export function createFakePorts(engineSocket: string): FakePorts {
       changeListeners.add(handler);
       return () => void changeListeners.delete(handler);
     },
+    images: async () => ({
+      push: receiver,
+      upload: store.upload,
+    }),
     openLine: async () => {
       throw new ClusterError("unavailable", "it is not connected to the managers");
     },

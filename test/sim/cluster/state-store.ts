@@ -139,6 +139,7 @@ function exportRows(rows: MemoryRows): Row[] {
     ...rows.stacks().map(row("stack")),
     ...rows.volumes().map(row("volume")),
     ...rows.operations().map(row("operation")),
+    ...rows.images().map(row("image")),
   ];
 }
 

@@ -60,6 +60,7 @@ function claimsOf(change: Change): string[] {
     case "stack":
     case "volume":
     case "operation":
+    case "image":
       return [];
     default:
       return unreachable(change);

@@ -1,0 +1,207 @@
+/**
+ * Reads the output of `docker save`. Both of its layouts, legacy and OCI, have a manifest.json that names the image's
+ * configuration, and the configuration names the layers by the digest of their uncompressed content. File names
+ * therefore do not matter. The manifest comes last, so the files are spooled to disk until it is known.
+ */
+import { existsSync } from "node:fs";
+import { type FileHandle, mkdtemp, open, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join, posix } from "node:path";
+import { Readable } from "node:stream";
+import { pipeline } from "node:stream/promises";
+import { createGunzip, createZstdDecompress } from "node:zlib";
+import { extract, type Header } from "tar-stream";
+import { z } from "zod";
+import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { parseJson } from "../../core/parse-json.ts";
+import { chunkDone } from "./chunks.ts";
+import { CONFIG_BYTES_MAX, parseConfig } from "./manifest.ts";
+
+const FILES_MAX = 10_000;
+const WRITE_BYTES = 1024 * 1024;
+const GZIP_MAGIC = Buffer.from([0x1f, 0x8b, 0x08]);
+const ZSTD_MAGIC = Buffer.from([0x28, 0xb5, 0x2f, 0xfd]);
+
+const manifestSchema = z.array(z.object({ Config: z.string() }));
+
+export type SpooledBlob = { size: number; read(at: number, length: number): Promise<Uint8Array> };
+
+export type ImageArchive = {
+  config: Uint8Array;
+  layers: string[];
+  /** Returns an uncompressed layer, or undefined if it was skipped or is not in the archive. */
+  layer(digest: string): SpooledBlob | undefined;
+  close(): Promise<void>;
+};
+
+/**
+ * Reads an archive of one image. The layers in `skipped` take no space in the spool file.
+ * @throws {ClusterError} with code `invalid-argument` if the archive is malformed, or `failed-precondition` if the
+ * spool file cannot be written.
+ */
+export async function readArchive(
+  source: AsyncIterable<Uint8Array>,
+  options: { skipped?: ReadonlySet<string>; spoolDir?: string; onRead?(bytes: number): void } = {},
+): Promise<ImageArchive> {
+  const { skipped = new Set(), spoolDir = defaultSpoolDir() } = options;
+  const spool = await openSpool(spoolDir, skipped);
+  try {
+    const digests = new Map<string, string>();
+    let fileCount = 0;
+    await forEachFile(source, options.onRead, async ({ name, type }, body) => {
+      if (++fileCount > FILES_MAX) throw malformed(`it has more than ${FILES_MAX} files`);
+      // In the OCI layout, the name of an uncompressed layer is its digest.
+      const isSkipped = skipped.has(`sha256:${posix.basename(name)}`);
+      if (type === "file" && !isSkipped) digests.set(posix.normalize(name), await spool.add(body));
+      else for await (const chunk of body) chunkDone((chunk as Buffer).length);
+    });
+    const readSmall = async (name: string) => {
+      const blob = spool.get(digests.get(posix.normalize(name)) ?? "");
+      if (!blob) throw malformed(`it has no file ${JSON.stringify(name)}`);
+      if (blob.size <= CONFIG_BYTES_MAX) return blob.read(0, blob.size);
+      throw malformed(`${JSON.stringify(name)} is larger than ${CONFIG_BYTES_MAX} bytes`);
+    };
+    const text = new TextDecoder().decode(await readSmall("manifest.json"));
+    const names = new Set(manifestSchema.safeParse(parseJson(text)).data?.map((one) => one.Config));
+    const [configName] = names;
+    if (configName === undefined) throw malformed("its manifest.json names no image");
+    if (names.size > 1) {
+      throw malformed(`it contains ${names.size} images; name one image with its tag`);
+    }
+    const config = await readSmall(configName);
+    return { config, layers: parseConfig(config).layers, layer: spool.get, close: spool.close };
+  } catch (error) {
+    await spool.close();
+    throw error;
+  }
+}
+
+export function malformed(reason: string): ClusterError {
+  return new ClusterError("invalid-argument", `Cannot read the output of "docker save": ${reason}`);
+}
+
+/** Prefers /var/tmp, because /tmp is often kept in memory. */
+function defaultSpoolDir(): string {
+  return process.env["TMPDIR"] || !existsSync("/var/tmp") ? tmpdir() : "/var/tmp";
+}
+
+async function forEachFile(
+  source: AsyncIterable<Uint8Array>,
+  onRead: ((bytes: number) => void) | undefined,
+  handle: (header: Header, body: Readable) => Promise<void>,
+): Promise<void> {
+  const tar = extract();
+  const finished = Promise.withResolvers<void>();
+  let failure: unknown;
+  const fail = (error: unknown) => {
+    failure ??= error;
+    finished.resolve();
+  };
+  let handled = Promise.resolve();
+  tar.on("entry", (header, body, next) => {
+    handled = handle(header, body).then(next, fail);
+  });
+  tar.on("error", fail).on("finish", finished.resolve);
+  let wake = () => {};
+  void finished.promise.then(() => wake());
+  let readBytes = 0;
+  try {
+    for await (const chunk of source) {
+      readBytes += chunk.length;
+      onRead?.(readBytes);
+      if (failure === undefined) {
+        await new Promise<void>((resolve) => {
+          wake = resolve;
+          tar.write(Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length), () => resolve());
+        });
+      }
+      if (failure !== undefined) break;
+    }
+    if (failure === undefined) tar.end();
+    await finished.promise;
+    if (failure === undefined) await handled;
+  } finally {
+    tar.destroy();
+  }
+  if (failure === undefined) return;
+  throw failure instanceof ClusterError ? failure : malformed(reasonOf(failure));
+}
+
+/** Opens one temporary file for all blobs. It is unlinked at once, so that not even a killed process leaves it behind. */
+async function openSpool(parentDir: string, skipped: ReadonlySet<string>) {
+  const cannotWrite = (cause: unknown): never => {
+    const message = `Cannot write the image's layers to a temporary file in ${parentDir}: ${reasonOf(cause)}. Free some space there, or set TMPDIR`;
+    throw new ClusterError("failed-precondition", message, { cause });
+  };
+  const dir = await mkdtemp(join(parentDir, "shoal-image-")).catch(cannotWrite);
+  const file = await open(join(dir, "spool"), "w+", 0o600)
+    .catch(cannotWrite)
+    .finally(() => rm(dir, { recursive: true, force: true }));
+  const blobs = new Map<string, { start: number; size: number }>();
+  const buffer = Buffer.allocUnsafe(WRITE_BYTES);
+  let end = 0;
+  return {
+    /** Stores the uncompressed content of a file, and returns its digest. */
+    add: async (body: Readable): Promise<string> => {
+      const hash = new Bun.CryptoHasher("sha256");
+      let [size, buffered] = [0, 0];
+      const flush = async () => {
+        hash.update(buffer.subarray(0, buffered));
+        await writeAt(file, buffer.subarray(0, buffered), end + size).catch(cannotWrite);
+        chunkDone(buffered);
+        [size, buffered] = [size + buffered, 0];
+      };
+      for await (const chunk of decompressed(body)) {
+        for (let at = 0; at < chunk.length; ) {
+          const copied = chunk.copy(buffer, buffered, at);
+          [at, buffered] = [at + copied, buffered + copied];
+          if (buffered === buffer.length) await flush();
+        }
+      }
+      await flush();
+      const digest = `sha256:${hash.digest("hex")}`;
+      if (skipped.has(digest) || blobs.has(digest)) return digest;
+      blobs.set(digest, { start: end, size });
+      end += size;
+      return digest;
+    },
+    get: (digest: string): SpooledBlob | undefined => {
+      const blob = blobs.get(digest);
+      if (!blob) return undefined;
+      const read = async (at: number, length: number) => {
+        const bytes = Buffer.allocUnsafe(Math.min(length, blob.size - at));
+        const { bytesRead } = await file.read(bytes, 0, bytes.length, blob.start + at);
+        return bytes.subarray(0, bytesRead);
+      };
+      return { size: blob.size, read };
+    },
+    close: () => file.close(),
+  };
+}
+
+async function writeAt(file: FileHandle, bytes: Uint8Array, position: number): Promise<void> {
+  for (let at = 0; at < bytes.length; ) {
+    at += (await file.write(bytes, at, bytes.length - at, position + at)).bytesWritten;
+  }
+}
+
+/** The containerd image store saves layers as they were pulled or built, usually compressed. */
+async function* decompressed(body: Readable): AsyncGenerator<Buffer> {
+  const chunks = body[Symbol.asyncIterator]() as AsyncIterator<Buffer, undefined>;
+  let head = Buffer.alloc(0);
+  while (head.length < ZSTD_MAGIC.length) {
+    const { value } = await chunks.next();
+    if (!value) break;
+    head = Buffer.concat([head, value]);
+  }
+  async function* whole(): AsyncGenerator<Buffer> {
+    yield head;
+    yield* { [Symbol.asyncIterator]: () => chunks };
+  }
+  const startsWith = (magic: Buffer) => head.subarray(0, magic.length).equals(magic);
+  if (!startsWith(GZIP_MAGIC) && !startsWith(ZSTD_MAGIC)) return yield* whole();
+  const decoder = startsWith(GZIP_MAGIC) ? createGunzip() : createZstdDecompress();
+  // A failure destroys the decoder, so reading from it reports the error.
+  pipeline(Readable.from(whole(), { objectMode: false }), decoder).catch(() => undefined);
+  yield* decoder as AsyncIterable<Buffer>;
+}

@@ -1,0 +1,137 @@
+/** Connects the image store (../../cluster-images) to this node. It is imported when the node first handles an image. */
+import type { Socket } from "node:net";
+import { ClusterError } from "../../../core/errors.ts";
+import type { NodeId } from "../../../core/ids.ts";
+import type { Random } from "../../../core/random.ts";
+import { DIGESTS_PER_REQUEST_MAX } from "../../../net/rpc/image-schemas.ts";
+import { remoteHolder, serveBlobs } from "../../cluster-images/link.ts";
+import { type Connection, loadImage } from "../../cluster-images/load.ts";
+import { createReceiver } from "../../cluster-images/receive.ts";
+import { createRepair } from "../../cluster-images/repair.ts";
+import { serveImages } from "../../cluster-images/serve.ts";
+import { type BlobHolder, createImageStore } from "../../cluster-images/store.ts";
+import { createEngine } from "../../engine/client.ts";
+import type { Logger } from "../../host/logger.ts";
+import { createEngineImages } from "../../images/engine-images.ts";
+import { createLoopbackRegistry } from "../../images/loopback-registry.ts";
+import type { NodeClock } from "../certificates/clock.ts";
+import type { LifecycleState } from "./context.ts";
+import { type ManagerComponents, managerOf, type Member } from "./state.ts";
+
+const CONNECT_TIMEOUT_MS = 5_000;
+const REQUEST_LIMITS = { timeoutMs: 20_000 };
+
+type Deps = {
+  dir: string;
+  engineSocket: string;
+  now: LifecycleState;
+  clock: Pick<NodeClock, "connect" | "nowMs">;
+  random: Random;
+  log: Logger;
+};
+
+export type ClusterImages = ReturnType<typeof createClusterImages>;
+
+export function createClusterImages(deps: Deps) {
+  const { now, engineSocket, log } = deps;
+  const store = createImageStore({ dir: deps.dir });
+  const loopback = createLoopbackRegistry(deps.random);
+  const engine = createEngineImages(engineSocket, createEngine(engineSocket));
+  const managers = new WeakMap<ManagerComponents, ReturnType<typeof createManagerSide>>();
+
+  const member = (): Member => {
+    if (now.state.type === "member") return now.state;
+    throw new ClusterError("unavailable", "this node is not an active member of a cluster");
+  };
+  const manager = () => {
+    const parts = managerOf(now.state);
+    if (!parts) throw new ClusterError("unavailable", "this node is not a running manager");
+    const side =
+      managers.get(parts) ?? createManagerSide(deps, store, member().identity.nodeId, parts);
+    managers.set(parts, side);
+    return side;
+  };
+  const connect = async (managerId: NodeId): Promise<Connection> => {
+    const { identity, tls } = member();
+    if (managerId === identity.nodeId) return { ...manager().source, close: () => {} };
+    const addr = identity.managers.find(({ nodeId }) => nodeId === managerId)?.addr;
+    if (addr === undefined) throw new ClusterError("unavailable", "the manager was demoted");
+    const connection = await deps.clock.connect({
+      addr,
+      tls,
+      timeoutMs: CONNECT_TIMEOUT_MS,
+      expectRole: "manager",
+    });
+    return {
+      "image-record": (params) => connection.request("image-record", params, REQUEST_LIMITS),
+      "image-chunk": (params) => connection.request("image-chunk", params, REQUEST_LIMITS),
+      close: () => connection.close(),
+    };
+  };
+  const askUnneeded = async (all: string[]) => {
+    const unneeded: string[] = [];
+    for (let at = 0; at < all.length; at += DIGESTS_PER_REQUEST_MAX) {
+      const connection = member().session?.connection();
+      if (!connection) throw new ClusterError("unavailable", "the leader is unreachable");
+      const digests = all.slice(at, at + DIGESTS_PER_REQUEST_MAX);
+      const response = await connection.request("unneeded-blobs", { digests }, REQUEST_LIMITS);
+      unneeded.push(...response.digests);
+    }
+    return unneeded;
+  };
+
+  return {
+    store,
+    /** @throws {ClusterError} with code `unavailable` if this node is not a manager. */
+    manager,
+    serveStream: (socket: Socket) => serveBlobs(socket, store),
+    load: (reference: string) => {
+      // A random start spreads the nodes over the managers.
+      const [start = 0] = deps.random.bytes(1);
+      const managerIds = () => {
+        const { identity } = member();
+        const ids = identity.managers.map(({ nodeId }) => nodeId);
+        const rotated = [...ids.slice(start % ids.length), ...ids];
+        return [...new Set([...(managerOf(now.state) ? [identity.nodeId] : []), ...rotated])];
+      };
+      return loadImage({ managerIds, connect, loopback, engine }, reference);
+    },
+    maintain: async () => {
+      const digest = await store.scrub();
+      if (digest !== undefined)
+        log.warn({ digest }, "Removed a corrupt image layer; it is copied again from another node");
+      await store.collect(askUnneeded);
+    },
+  };
+}
+
+function createManagerSide(
+  { now, clock, log }: Deps,
+  store: ReturnType<typeof createImageStore>,
+  selfId: NodeId,
+  { manager, streams }: ManagerComponents,
+) {
+  const holders = new Map<NodeId, BlobHolder>([[selfId, store]]);
+  const holderOf = (nodeId: NodeId) => {
+    const holder = holders.get(nodeId) ?? remoteHolder(() => streams.open(nodeId, "images"));
+    holders.set(nodeId, holder);
+    return holder;
+  };
+  const peers = { selfId, holderOf };
+  return {
+    push: createReceiver({ ...peers, store }),
+    source: serveImages({
+      ...peers,
+      readLocal: (read) => manager.readLocal(read),
+      read: (read) => manager.read(read),
+    }),
+    repair: createRepair({
+      ...peers,
+      read: (read) => manager.readLocal(read),
+      propose: (actions) => manager.propose(actions, "each"),
+      isLeader: () => managerOf(now.state)?.manager === manager && manager.status().isLeader,
+      nowMs: clock.nowMs,
+      log,
+    }),
+  };
+}
