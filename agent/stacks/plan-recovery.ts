@@ -1,6 +1,6 @@
 /** Plans what a rollback or a retry does differently from an ordinary deployment. */
 import { isScheduled } from "../../core/objects/job-schedule.ts";
-import { isJob, type Service, type ServiceSpec } from "../../core/objects/service.ts";
+import { isJob, replicasOf, type Service, type ServiceSpec } from "../../core/objects/service.ts";
 import { STACK_LABEL, type Stack, type StackRevision } from "../../core/objects/stack.ts";
 import { isTaskAlive } from "../../core/objects/task.ts";
 import { hasCompleted, lastRun } from "../../core/placement/service-status.ts";
@@ -41,7 +41,7 @@ export function planRollbackRemovals(draft: Draft, stack: Stack | undefined): vo
   }
 }
 
-/** Plans a service, so that it recovers from an earlier failure. A rollback keeps the labels that users have added. */
+/** Plans a service, so that it recovers from an earlier failure. A rollback keeps manual changes. */
 export function planServiceWithRecovery(
   draft: Draft,
   stack: Stack | undefined,
@@ -51,10 +51,7 @@ export function planServiceWithRecovery(
   const before = view.serviceByName(spec.Name);
   const isRollback = stack !== undefined && draft.deployment.repeats !== undefined;
   const actionCount = draft.actions.length;
-  planService(
-    draft,
-    isRollback ? { ...spec, Labels: { ...manualLabels(stack, before), ...spec.Labels } } : spec,
-  );
+  planService(draft, isRollback && before ? withManualChanges(stack, before, spec) : spec);
   const after = view.serviceByName(spec.Name);
   const change = draft.changes.at(-1);
   if (!before || !after || !change) return;
@@ -81,11 +78,22 @@ export function planServiceWithRecovery(
   }
 }
 
+/** Adds the scale and labels that users have given a service to a restored spec that does not set them. */
+function withManualChanges(stack: Stack, service: Service, restored: ServiceSpec): ServiceSpec {
+  const spec = { ...restored, Labels: { ...manualLabels(stack, service), ...restored.Labels } };
+  if (!spec.Mode.Replicated || spec.Mode.Replicated.Replicas !== undefined) return spec;
+  const declared = stack.revisions.at(-1)?.model.services.find(({ Name }) => Name === spec.Name);
+  // A count that the undone revision has set is not manual, and may be the cause of its failure.
+  const isDeclared = declared?.Mode.Replicated?.Replicas === replicasOf(service.spec);
+  const Replicas = replicasOf(isDeclared ? (service.previousSpec ?? spec) : service.spec) ?? 1;
+  return { ...spec, Mode: { Replicated: { Replicas } } };
+}
+
 /** Returns the service's labels that no stored revision sets. */
-function manualLabels(stack: Stack, service: Service | undefined): Record<string, string> {
-  const labels = { ...service?.spec.Labels };
+function manualLabels(stack: Stack, service: Service): Record<string, string> {
+  const labels = { ...service.spec.Labels };
   for (const { model } of stack.revisions) {
-    const spec = model.services.find(({ Name }) => Name === service?.spec.Name);
+    const spec = model.services.find(({ Name }) => Name === service.spec.Name);
     for (const key of Object.keys(spec?.Labels ?? {})) delete labels[key];
   }
   return labels;

@@ -21,7 +21,11 @@ const deploy = (...args: Parameters<typeof s.deploy>) => {
 };
 const imageOf = (name: string) => s.live(name).spec.TaskTemplate.ContainerSpec.Image;
 /** Changes a service as `docker service update` does. */
-function update(name: string, change: (spec: ServiceSpec) => void, canaryTasks?: number | "all"): void {
+function update(
+  name: string,
+  change: (spec: ServiceSpec) => void,
+  canaryTasks?: number | "all",
+): void {
   const live = s.live(name);
   const spec = structuredClone(live.spec);
   change(spec);
@@ -42,7 +46,11 @@ describe("the outcome", () => {
 
   test.each([
     ["a crash after three seconds", service("web", "crash:3"), "keeps exiting"],
-    ["a crash loop without a restart delay", service("web", "crash:0", { restart: { Delay: 0 } }), "keeps exiting"],
+    [
+      "a crash loop without a restart delay",
+      service("web", "crash:0", { restart: { Delay: 0 } }),
+      "keeps exiting",
+    ],
     ["a missing image", service("web", "missing:1"), "No such image"],
     ["a server that exits with 0", service("web", "done:1"), "exited with code 0"],
     ["a one-shot service that fails", service("web", "crash:1", ONCE), "non-zero exit (3)"],
@@ -50,7 +58,11 @@ describe("the outcome", () => {
   ])("%s fails a new service promptly", (_title, spec, cause) => {
     expect(deploy([spec, service("other", "ok:1")])).toBeLessThan(40);
     expect(s.outcomes()).toBe("failed");
-    expect(s.cause()).toMatchObject({ service: "web", message: expect.stringContaining(cause), taskId: expect.any(String) });
+    expect(s.cause()).toMatchObject({
+      service: "web",
+      message: expect.stringContaining(cause),
+      taskId: expect.any(String),
+    });
   });
 
   test("a crash loop is noticed although the cluster keeps no task history", () => {
@@ -69,23 +81,28 @@ describe("the outcome", () => {
     expect(s.outcomes()).toBe("converged");
   });
 
-  test.each(["none", "on-failure"] as const)("a one-shot service with the restart policy %s completes, also after an update", (Condition) => {
-    for (const image of ["done:0", "done:1"]) {
-      deploy([service("init", image, { restart: { Condition } })]);
-      expect([s.state(), s.started.at(-1)]).toEqual(["completed", image]);
-    }
-    expect(s.outcomes()).toBe("converged converged");
-  });
+  test.each(["none", "on-failure"] as const)(
+    "a one-shot service with the restart policy %s completes, also after an update",
+    (Condition) => {
+      for (const image of ["done:0", "done:1"]) {
+        deploy([service("init", image, { restart: { Condition } })]);
+        expect([s.state(), s.started.at(-1)]).toEqual(["completed", image]);
+      }
+      expect(s.outcomes()).toBe("converged converged");
+    },
+  );
 
   test("an unschedulable task fails at the timeout, with the scheduler's reason", () => {
     const db = service("db", "ok:1", { placement: { Constraints: ["node.labels.disk==ssd"] } });
     const web = service("app", "ok:1", { labels: { "shoal.depends-on": "db" } });
     expect(Math.floor(deploy([web, db], { timeoutMs: 30_000 }))).toBe(30);
-    expect(s.cause()?.message).toMatch(/^service db did not converge within 30 s: no suitable node/);
+    expect(s.cause()?.message).toMatch(
+      /^service db did not converge within 30 s: no suitable node/,
+    );
   });
 
   test("without an explicit timeout, a slow update that makes progress does not fail", () => {
-    const options = { replicas: 4, update: { Delay: 250e9 } };
+    const options = { replicas: 4, update: { Parallelism: 1, Delay: 250e9 } };
     deploy([service("web", "ok:1", options)]);
     expect(deploy([service("web", "ok:2", options)])).toBeGreaterThan(600);
     expect(s.outcomes()).toBe("converged converged");
@@ -154,16 +171,21 @@ describe("repeating a deployment", () => {
 });
 
 describe("an automatic rollback", () => {
-  test.each(["pause", "rollback", "continue"] as const)("restores every service if the failure action is %s", (FailureAction) => {
-    const options = { replicas: 2, update: { FailureAction } };
-    deploy([service("api", "ok:1"), service("web", "ok:1", options), service("old", "ok:1")]);
-    const bad = service("web", "crash:3", { ...options, labels: { version: "2" } });
-    deploy([service("api", "ok:2"), bad, service("new", "ok:2")], ROLLBACK);
-    expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
-    const running = s.view.tasks().filter(({ status }) => status.state === "running");
-    expect(running.map((task) => `${task.serviceName} ${task.spec.ContainerSpec.Image}`).sort()).toEqual(["api ok:1", "old ok:1", "web ok:1", "web ok:1"]);
-    expect(s.live("web").spec.Labels).not.toContainKey("version");
-  });
+  test.each(["pause", "rollback", "continue"] as const)(
+    "restores every service if the failure action is %s",
+    (FailureAction) => {
+      const options = { replicas: 2, update: { FailureAction } };
+      deploy([service("api", "ok:1"), service("web", "ok:1", options), service("old", "ok:1")]);
+      const bad = service("web", "crash:3", { ...options, labels: { version: "2" } });
+      deploy([service("api", "ok:2"), bad, service("new", "ok:2")], ROLLBACK);
+      expect([s.outcomes(), s.state()]).toEqual(["converged failed converged", "running"]);
+      const running = s.view.tasks().filter(({ status }) => status.state === "running");
+      expect(
+        running.map((task) => `${task.serviceName} ${task.spec.ContainerSpec.Image}`).sort(),
+      ).toEqual(["api ok:1", "old ok:1", "web ok:1", "web ok:1"]);
+      expect(s.live("web").spec.Labels).not.toContainKey("version");
+    },
+  );
 
   test("survives a leader change at every moment", () => {
     for (let seconds = 0; seconds < 12; seconds += 0.6) {
@@ -177,18 +199,34 @@ describe("an automatic rollback", () => {
     }
   });
 
-  test.each(["pause", "rollback"] as const)("keeps the scale and labels that a user set meanwhile (%s)", (FailureAction) => {
-    const web = (image: string) => ({ ...service("web", image, { update: { FailureAction } }), Mode: { Replicated: {} } });
-    deploy([web("ok:1")]);
-    s.deploy([web("crash:3")], ROLLBACK);
-    s.run(1);
-    update("web", (spec) => {
-      spec.Mode = { Replicated: { Replicas: 3 } };
-      spec.Labels = { ...spec.Labels, owner: "ops" };
-    });
-    s.settle();
-    expect([s.outcomes(), imageOf("web")]).toEqual(["converged failed converged", "ok:1"]);
-    expect(s.live("web").spec).toMatchObject({ Mode: { Replicated: { Replicas: 3 } }, Labels: { owner: "ops" } });
+  test.each(["pause", "rollback"] as const)(
+    "keeps the scale and labels that a user set meanwhile (%s)",
+    (FailureAction) => {
+      const web = (image: string) => ({
+        ...service("web", image, { update: { FailureAction } }),
+        Mode: { Replicated: {} },
+      });
+      deploy([web("ok:1")]);
+      s.deploy([web("crash:3")], ROLLBACK);
+      s.run(1);
+      update("web", (spec) => {
+        spec.Mode = { Replicated: { Replicas: 3 } };
+        spec.Labels = { ...spec.Labels, owner: "ops" };
+      });
+      s.settle();
+      expect([s.outcomes(), imageOf("web")]).toEqual(["converged failed converged", "ok:1"]);
+      expect(s.live("web").spec).toMatchObject({
+        Mode: { Replicated: { Replicas: 3 } },
+        Labels: { owner: "ops" },
+      });
+    },
+  );
+
+  test("undoes a count that only the failed revision has set", () => {
+    deploy([{ ...service("web", "ok:1"), Mode: { Replicated: {} } }]);
+    update("web", (spec) => (spec.Mode = { Replicated: { Replicas: 2 } }));
+    deploy([service("web", "crash:1", { replicas: 5 })], ROLLBACK);
+    expect(s.live("web").spec.Mode).toEqual({ Replicated: { Replicas: 2 } });
   });
 
   test("keeps the services that were not pruned", () => {
@@ -207,7 +245,9 @@ describe("an automatic rollback", () => {
 
   test("lets a running migration finish", () => {
     deploy([service("migrate", "done:1", JOB), service("web", "ok:1")]);
-    expect(deploy([service("migrate", "done:60", JOB), service("web", "crash:1")], ROLLBACK)).toBeGreaterThan(60);
+    expect(
+      deploy([service("migrate", "done:60", JOB), service("web", "crash:1")], ROLLBACK),
+    ).toBeGreaterThan(60);
     expect(s.outcomes()).toBe("converged failed converged");
     expect(s.started.filter((image) => image.startsWith("done"))).toEqual(["done:1", "done:60"]);
   });
@@ -225,12 +265,17 @@ describe("an automatic rollback", () => {
 
   test("leaves a failed first deployment in place", () => {
     deploy([service("web", "crash:1")], ROLLBACK);
-    expect([s.outcomes(), s.cause()?.rollbackError]).toEqual(["failed", "no earlier revision has converged"]);
+    expect([s.outcomes(), s.cause()?.rollbackError]).toEqual([
+      "failed",
+      "no earlier revision has converged",
+    ]);
   });
 
   test("cannot restore host access for a deployer", () => {
     const privileged = service("web", "ok:1");
-    privileged.TaskTemplate.ContainerSpec.Mounts = [{ Type: "bind", Source: "/etc", Target: "/host" }];
+    privileged.TaskTemplate.ContainerSpec.Mounts = [
+      { Type: "bind", Source: "/etc", Target: "/host" },
+    ];
     deploy([privileged]);
     deploy([service("other", "crash:1")], { ...ROLLBACK, caller: { name: "ci", access: "steer" } });
     expect(s.outcomes()).toBe("converged failed");
@@ -274,7 +319,11 @@ describe("a user's rollback", () => {
   test("chooses the newest different revision among those without an outcome", () => {
     s = createScenario(aCluster({ level: 2 }));
     for (const image of ["ok:1", "ok:2", "ok:3"]) deploy([service("web", image)]);
-    deploy([service("web", "ok:3")], {}, { files: [{ name: "compose.yaml", text: "# a comment" }] });
+    deploy(
+      [service("web", "ok:3")],
+      {},
+      { files: [{ name: "compose.yaml", text: "# a comment" }] },
+    );
     expect(defaultRollbackTarget(s.stack())?.number).toBe(2);
   });
 });
@@ -284,7 +333,11 @@ test("a service that has rolled back by itself counts as recovered", () => {
   deploy([service("web", "ok:1", options)]);
   deploy([service("web", "missing:1", options)]);
   s.run(20);
-  expect(summary(s.view, s.stack())).toMatchObject({ State: "rolled-back", Outcome: "failed", SettledCount: 1 });
+  expect(summary(s.view, s.stack())).toMatchObject({
+    State: "rolled-back",
+    Outcome: "failed",
+    SettledCount: 1,
+  });
 });
 
 describe("a canary", () => {
@@ -308,11 +361,14 @@ describe("a canary", () => {
     expect(s.outcomes()).toBe("converged converged");
   });
 
-  test.each(["pause", "continue"] as const)("that crashes later rolls the stack back (%s)", (action) => {
-    startCanary("crash:100", action);
-    s.settle();
-    expect([s.outcomes(), imageOf("web")]).toEqual(["converged failed converged", "ok:1"]);
-  });
+  test.each(["pause", "continue"] as const)(
+    "that crashes later rolls the stack back (%s)",
+    (action) => {
+      startCanary("crash:100", action);
+      s.settle();
+      expect([s.outcomes(), imageOf("web")]).toEqual(["converged failed converged", "ok:1"]);
+    },
+  );
 
   test("is rolled back to the last converged revision", () => {
     startCanary("ok:2");
