@@ -45,7 +45,8 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
     if (entries.size > 0) timer ??= setTimeout(() => void runRound(), delayMs);
   };
   const track = (stack: Stack) => {
-    if (!stack.revisions.at(-1)?.supervision) return void entries.delete(stack.spec.Name);
+    entries.delete(stack.spec.Name);
+    if (!stack.revisions.at(-1)?.supervision) return;
     entries.set(stack.spec.Name, {
       stack,
       startedAtMs: performance.now(),

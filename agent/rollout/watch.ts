@@ -83,7 +83,7 @@ function record({ id, version, revisions }: Stack, current: StackRevision): Stor
     table: "stack",
     id,
     ifVersion: version,
-    set: { revisions: revisions.with(-1, current) },
+    set: { revisions: [...revisions.slice(0, -1), current] },
   };
 }
 

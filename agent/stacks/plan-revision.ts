@@ -75,11 +75,10 @@ function planRepetition(
       `revision ${current.number} has failed, and is tried again. The cause was: ${failure.message}`,
     );
   }
-  setRevisions(
-    draft,
-    stack,
-    stack.revisions.with(-1, { ...rest, outcome: "deploying", supervision }),
-  );
+  setRevisions(draft, stack, [
+    ...stack.revisions.slice(0, -1),
+    { ...rest, outcome: "deploying", supervision },
+  ]);
 }
 
 function setRevisions(draft: Draft, { id, version }: Stack, revisions: StackRevision[]): void {

@@ -126,7 +126,8 @@ export function createScenario(cluster: Cluster = aCluster()) {
         model: { services, ...none, externals: none },
         data: { secrets: new Map(), configs: new Map() },
         images: new Map(),
-        ...{ supervision: { onFailure: "keep", ...supervision }, ...more },
+        supervision: { onFailure: "keep", ...supervision },
+        ...more,
       });
     },
     rollBack: () => submit(restoring(defaultRollbackTarget(stack()) ?? expect.unreachable())),
