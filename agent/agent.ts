@@ -149,8 +149,10 @@ export async function runAgent(options: AgentOptions): Promise<void> {
     front.fd === undefined
       ? undefined
       : outliveAgent({ path: options.socket, fd: front.fd, engine: options.engine }, log);
+  const { revocations } = node;
   const limits = { node: node.api, audit };
-  if (tlsListen) tlsFront = superviseTlsListener({ ...tlsListen, upstreams, limits }, log);
+  if (tlsListen)
+    tlsFront = superviseTlsListener({ ...tlsListen, upstreams, limits, revocations }, log);
   try {
     await node.start();
   } catch (error) {

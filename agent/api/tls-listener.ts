@@ -6,18 +6,20 @@
  *
  * The certificate files are reloaded every minute, and clients whose certificates are no longer valid (expired, or from
  * a replaced CA) are disconnected. If the files are unusable, the error is logged once and the previous ones stay in
- * use.
+ * use. A client whose certificate is revoked is disconnected at once.
  */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createServer, type TLSSocket } from "node:tls";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
+import type { CertificateIdentity } from "../../core/objects/revocation.ts";
 import { decodeCertificates } from "../../net/pki/pem.ts";
 import { isChainOf } from "../../net/pki/read.ts";
 import { certificateOf, presentedPeerChain } from "../../net/rpc/tls.ts";
 import type { Logger } from "../host/logger.ts";
 import type { ApiCertificateExpiry } from "../node/lifecycle/node-api.ts";
-import { callerOfCertificate } from "./request/user-certificate.ts";
+import type { LocalRevocations } from "../revocation/local-list.ts";
+import { callerOfCertificate, certificateIdentity } from "./request/user-certificate.ts";
 import { type ClientLimits, createConnectionLimiter } from "./proxy/connection-limit.ts";
 import { createRoleEnforcer, type EnforcerDeps } from "./authz/enforce.ts";
 import { type ProxyUpstreams, serveClient } from "./proxy/connection.ts";
@@ -43,6 +45,7 @@ export type TlsListenerOptions = ApiListen & {
   upstreams: ProxyUpstreams;
   /** Dependencies for enforcing roles on container requests (authz/enforce.ts). */
   limits?: EnforcerDeps;
+  revocations?: Pick<LocalRevocations, "rejectionOf" | "onChange">;
   /** Called with a message to log when a client is rejected or a certificate file is unusable. */
   onProblem?: (message: string) => void;
   reloadPeriodMs?: number;
@@ -97,7 +100,7 @@ function parseAddress(text: string): { host: string; port: number } {
  * address cannot be bound.
  */
 export async function startTlsListener(options: TlsListenerOptions): Promise<TlsListener> {
-  const { host, files, upstreams } = options;
+  const { host, files, upstreams, revocations } = options;
   let context = readContext(files);
   const periodMs = options.reloadPeriodMs ?? RELOAD_PERIOD_MS;
   let lastLogged = "";
@@ -134,6 +137,13 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     handshakes.delete(socket);
   };
 
+  /** The certificates of the accepted clients. They are kept parsed, so that a revocation checks them quickly. */
+  const identities = new WeakMap<TLSSocket, CertificateIdentity>();
+  const revocationOf = (socket: TLSSocket) => {
+    const identity = identities.get(socket);
+    return identity && revocations?.rejectionOf(identity);
+  };
+
   const onSocket = (socket: TLSSocket) => {
     const [oldest] = handshakes.keys();
     if (handshakes.size >= HANDSHAKES_MAX) oldest?.destroy();
@@ -153,14 +163,16 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
   const onSecure = (socket: TLSSocket) => {
     if (socket.destroyed) return;
     endHandshake(socket);
-    const rejection = rejectionReasonOf(socket, context.authorities);
+    const invalidity = rejectionReasonOf(socket, context.authorities);
+    const certificate = invalidity === undefined ? certificateOf(socket) : undefined;
+    if (certificate) identities.set(socket, certificateIdentity(certificate));
+    const rejection = invalidity ?? revocationOf(socket);
     if (rejection !== undefined) {
       refuse(socket, rejection);
       return;
     }
     socket.setNoDelay(true);
     socket.setKeepAlive(true, KEEP_ALIVE_MS);
-    const certificate = certificateOf(socket);
     const caller = certificate && callerOfCertificate(certificate);
     if (caller) serveClient(socket, { ...upstreamsFor(caller), user: caller.name }, limiter);
     else socket.destroy();
@@ -212,12 +224,19 @@ export async function startTlsListener(options: TlsListenerOptions): Promise<Tls
     }
   }, periodMs);
   reload.unref();
+  const stopWatching = revocations?.onChange(() => {
+    for (const socket of sockets) {
+      const rejection = revocationOf(socket);
+      if (rejection !== undefined) refuse(socket, rejection);
+    }
+  });
 
   return {
     port,
     certificateExpiry: () => context.end,
     close: async () => {
       clearInterval(reload);
+      stopWatching?.();
       const closed = new Promise<void>((resolve) => server.close(() => resolve()));
       for (const socket of sockets) socket.destroy();
       await closed;

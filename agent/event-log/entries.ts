@@ -185,6 +185,25 @@ function operationEntry({
   return { atMs, type: "operation", id, name: details.kind, text, stack, ...actor };
 }
 
+/**
+ * Returns the entry for the last change of the revocation list. Later changes of the cluster object return the same
+ * entry again, which the log drops as a duplicate.
+ */
+export function revocationEntry(change: Change): EventLogEntry | undefined {
+  if (change.table !== "cluster" || change.by === undefined) return undefined;
+  const { id, revocations } = change.object;
+  if (!revocations) return undefined;
+  const { atMs, subject, text, by } = revocations.lastChange;
+  return {
+    atMs,
+    type: "certificate",
+    id,
+    name: subject,
+    text,
+    ...(by === undefined ? {} : { by }),
+  };
+}
+
 /** Logs a change to the cluster object without details, because it contains keys and tokens. */
 function clusterEntry({ id, spec, updatedAtMs }: Cluster, by: string): EventLogEntry {
   const text = "settings, tokens or keys changed";
@@ -212,9 +231,9 @@ function specEntry({ id, spec, previousSpec, updatedAtMs, updateStatus }: Servic
   }
   // Fill in the API's default values in both the old and the new spec. Clients send these defaults back in updates, and
   // that must not be reported as a change.
-  const fields = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec)).filter(
-    ({ path }) => !INTERNAL_FIELDS.test(path),
-  );
+  const changes = diffFields(withEnumDefaults(previousSpec), withEnumDefaults(spec));
+  if (changes.length === 0) return entry("updated without changes");
+  const fields = changes.filter(({ path }) => !INTERNAL_FIELDS.test(path));
   if (fields.length === 0) return entry("restarted");
   const texts = fields.slice(0, FIELDS_MAX).map(fieldText);
   if (fields.length > FIELDS_MAX) texts.push(`and ${fields.length - FIELDS_MAX} more`);

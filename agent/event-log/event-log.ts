@@ -14,7 +14,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterEvents } from "../manager/cluster-events.ts";
-import { createEntryBuilder, entryOfEvent } from "./entries.ts";
+import { createEntryBuilder, entryOfEvent, revocationEntry } from "./entries.ts";
 import type { AggregatedEntry, EventLogEntry } from "./entry.ts";
 import { createMoveAggregator } from "./moves.ts";
 
@@ -113,7 +113,10 @@ export function openEventLog(options: {
   return {
     write,
     recordChanges: (changes) => {
-      for (const change of changes) write(buildEntry(change));
+      for (const change of changes) {
+        write(buildEntry(change));
+        write(revocationEntry(change));
+      }
       for (const entry of buildMoveEntries(changes)) aggregate(entry);
     },
     read: async ({ sinceMs, untilMs }) => {

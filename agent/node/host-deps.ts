@@ -87,6 +87,7 @@ export function createHostDeps(host: NodeHost, now: LifecycleState): LifecycleDe
       host.attachmentNames.take(message);
       host.encryption.take(message);
       host.imageCleanup.take(message);
+      host.revocations.take(message);
       if (message.type === "complete") host.volumes.sessionOpened();
     },
     startThreads: async (member, deps) => {

@@ -41,6 +41,7 @@ import { sweepNode } from "./local/sweep.ts";
 
 export type Node = {
   api: ApiDeps;
+  revocations: NodeHost["revocations"];
   /** Starts the node. If node.json shows that it belongs to a cluster, the node resumes its role in that cluster. */
   start(): Promise<void>;
   /** Takes the node's tasks out of service and stops them. Call it before `stop` if the host is shutting down. */
@@ -101,6 +102,7 @@ export function createNode(options: NodeOptions): Node {
   });
   return {
     api,
+    revocations: host.revocations,
     start: () =>
       exclusive(async () => {
         try {

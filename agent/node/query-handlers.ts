@@ -11,6 +11,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "net-count": async () => ({ ports: await host.countConnections() }),
     "backup-job": backupJobHandler(host, member),
+    "revocations-here": async () => host.revocations.report(),
     "net-check": () => host.doctor.examine(),
   };
 }

@@ -10,6 +10,7 @@ import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
 import type { ImageCleanup } from "../objects/image-cleanup.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeEncryption, NodeRole } from "../objects/node.ts";
+import type { Revocation } from "../objects/revocation.ts";
 import type { Config, Secret } from "../objects/secret.ts";
 import type { StandbyPlan } from "../objects/standby.ts";
 import type { Task } from "../objects/task.ts";
@@ -130,6 +131,8 @@ export type NodeSettings = {
   hostname: string;
   /** Present if the node's labels enable the removal of unused images. */
   imageCleanup?: ImageCleanup;
+  /** The revoked API certificates. Absent if none was ever revoked. */
+  revocations?: Revocation[];
 };
 
 /**

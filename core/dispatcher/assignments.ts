@@ -166,6 +166,7 @@ export function settingsItem(
       dataPathPort: cluster.dataPathPort,
       hostname: node.description?.Hostname ?? "",
       ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),
+      ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
     },
   };
 }

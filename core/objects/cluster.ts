@@ -2,6 +2,7 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup } from "./backup.ts";
+import type { RevocationList } from "./revocation.ts";
 
 /**
  * An external CA that signs node certificates. Source: Docker Engine API, definition SwarmSpec, CAConfig.ExternalCAs.
@@ -97,6 +98,7 @@ export type Cluster = ObjectMeta & {
   /** The settings for backups of the cluster state, and the position of their schedule. */
   backup?: ClusterBackup;
   backupTimer?: BackupTimer;
+  revocations?: RevocationList;
 };
 
 /**

@@ -50,6 +50,8 @@ export const STANDBY_TASKS_LEVEL = 3;
 export const VOLUMES_LEVEL = 3;
 /** From this feature level on, the leader supervises stack deployments, and nodes store and share images. */
 export const DEPLOYMENTS_LEVEL = 3;
+/** From this feature level on, the leader sends the list of revoked API certificates to the nodes. */
+export const REVOCATION_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

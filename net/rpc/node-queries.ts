@@ -41,6 +41,13 @@ export const NODE_QUERIES = {
     timeoutMs: 4_000,
     fanOut: { method: "net-connections", emptyResult: { ports: [] } },
   },
+  /** Returns the digest of the list of revoked API certificates that the node enforces. */
+  "revocations-here": {
+    params: z.object({}),
+    result: z.object({ digest: shortText, saveError: z.string().exactOptional() }),
+    timeoutMs: 4_000,
+    fanOut: { method: "revocations", emptyResult: { digest: "" } },
+  },
   /** Runs the node's network checks. The `net-doctor` method merges the reports. */
   "net-check": {
     params: z.object({}),

@@ -5,6 +5,7 @@
  * have no certificate and always have the admin role.
  */
 import type { X509Certificate } from "node:crypto";
+import { type CertificateIdentity, normalizeSerial } from "../../../core/objects/revocation.ts";
 import { identityOf, ROLE_UNITS } from "../../../net/pki/read.ts";
 import { ACCESSES, type Access, type Caller } from "../../specs/access.ts";
 
@@ -18,7 +19,8 @@ const ORGANISATION = "shoal-api-";
  */
 const STACK_SCOPED_SUFFIX = "-of-stacks";
 const STACK_URI = "shoal:stack/";
-const NAME_LENGTH_MAX = 64;
+const ISSUED_URI = "shoal:issued/";
+export const NAME_LENGTH_MAX = 64;
 
 /**
  * Returns the certificate fields that encode a user's role and stacks.
@@ -41,12 +43,11 @@ export function certificateFieldsFor(
 
 /** Returns the user in a certificate, or undefined for a node certificate or an unknown role. */
 export function callerOfCertificate(certificate: X509Certificate): Caller | undefined {
-  const subject = certificate.subject.split("\n");
-  const valuesOf = (key: string) =>
-    subject.filter((line) => line.startsWith(`${key}=`)).map((line) => line.slice(key.length + 1));
-  const name = (valuesOf("CN")[0] ?? "unnamed user").slice(0, NAME_LENGTH_MAX);
+  const name = userNameOf(certificate);
   const stacks = stacksOf(certificate);
-  const organizations = valuesOf("O").filter((value) => value.startsWith(ORGANISATION));
+  const organizations = subjectValues(certificate, "O").filter((value) =>
+    value.startsWith(ORGANISATION),
+  );
   const [organization, ...extra] = organizations;
   if (organization === undefined) {
     return identityOf(certificate) || stacks.length > 0 ? undefined : { name, access: "all" };
@@ -56,6 +57,31 @@ export function callerOfCertificate(certificate: X509Certificate): Caller | unde
       certificateFieldsFor(candidate, stacks).about["O"] === organization && extra.length === 0,
   );
   return access && { name, access, ...(stacks.length === 0 ? {} : { stacks }) };
+}
+
+/** Returns the URI that records when a certificate was issued, which the backdated `notBefore` does not show. */
+export function issuedUri(nowMs: number): string {
+  return `${ISSUED_URI}${nowMs}`;
+}
+
+/** Returns the fields by which a certificate is revoked. */
+export function certificateIdentity(certificate: X509Certificate): CertificateIdentity {
+  const prefix = `URI:${ISSUED_URI}`;
+  const issued = certificate.subjectAltName?.split(", ").find((name) => name.startsWith(prefix));
+  return {
+    user: userNameOf(certificate),
+    serial: normalizeSerial(certificate.serialNumber),
+    issuedAtMs: Number(issued?.slice(prefix.length)) || Date.parse(certificate.validFrom),
+  };
+}
+
+function userNameOf(certificate: X509Certificate): string {
+  return (subjectValues(certificate, "CN")[0] ?? "unnamed user").slice(0, NAME_LENGTH_MAX);
+}
+
+function subjectValues({ subject }: X509Certificate, key: string): string[] {
+  const lines = subject.split("\n").filter((line) => line.startsWith(`${key}=`));
+  return lines.map((line) => line.slice(key.length + 1));
 }
 
 /**

@@ -18,6 +18,7 @@ import { NODE_ROUTES } from "./nodes.ts";
 import { OPERATION_ROUTES } from "./operations.ts";
 import { OVERVIEW_ROUTES } from "./overview.ts";
 import { RESUME_NODES_ROUTE } from "./resume-nodes.ts";
+import { REVOCATION_ROUTES } from "./revocations.ts";
 import { SERVICE_ROUTES } from "./services.ts";
 import { SHOAL_ROUTES } from "./shoal.ts";
 import { SLOT_ROUTES } from "./slots.ts";
@@ -51,6 +52,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
   RESUME_NODES_ROUTE,
+  ...REVOCATION_ROUTES,
   ...SERVICE_ROUTES,
   ...SHOAL_ROUTES,
   ...SLOT_ROUTES,

@@ -6,11 +6,12 @@
  * DIR/server-<first name>/{ca,cert,key}.pem   for --tlscacert, --tlscert, --tlskey
  * DIR/client-<name>/{ca,cert,key}.pem         for DOCKER_CERT_PATH, or docker context create
  */
+import { X509Certificate } from "node:crypto";
 import { existsSync, mkdirSync, readFileSync } from "node:fs";
 import { isIP } from "node:net";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import { certificateFieldsFor, STACK_NAME } from "../../api/request/user-certificate.ts";
+import { certificateFieldsFor, issuedUri, STACK_NAME } from "../../api/request/user-certificate.ts";
 import { type Access, ACCESSES, roleName } from "../../specs/access.ts";
 import { writeAtomically } from "../../../net/pki/atomic-file.ts";
 import {
@@ -19,6 +20,7 @@ import {
   issueApiCertificate,
   readRootCa,
 } from "../../../net/pki/issue.ts";
+import { printJson } from "./print.ts";
 
 const DAY_MS = 86_400_000;
 const DAYS_MAX = 3_650;
@@ -34,6 +36,7 @@ export type ApiCertificateFlags = {
   role?: string;
   access?: Access;
   stack?: string[];
+  json?: boolean;
 };
 
 /**
@@ -88,13 +91,15 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
   const nowMs = Date.now();
   mkdirSync(dir, { recursive: true, mode: 0o700 });
   const ca = await loadOrCreateCa(dir, nowMs);
+  const created: object[] = [];
+  const { about, uris } = certificateFieldsFor(access, stacks);
   for (const { kind, names } of requested) {
     const lifetimeMs = days * DAY_MS;
     const issued = await issueApiCertificate({
       ca,
       kind,
       names,
-      ...(kind === "client" ? certificateFieldsFor(access, stacks) : {}),
+      ...(kind === "client" ? { about, uris: [...uris, issuedUri(nowMs)] } : {}),
       lifetimeMs,
       nowMs,
     });
@@ -103,8 +108,18 @@ export async function makeApiCertificates(dir: string, flags: ApiCertificateFlag
     writeAtomically(join(folder, "ca.pem"), ca.certificatePem, 0o644);
     writeAtomically(join(folder, "cert.pem"), issued.certificatePem, 0o644);
     writeAtomically(join(folder, "key.pem"), issued.keyPem, 0o600);
-    console.log(folder);
+    const { serialNumber, validTo } = new X509Certificate(issued.certificatePem);
+    const ExpiresAt = new Date(validTo).toISOString();
+    created.push({
+      Kind: kind,
+      Name: names[0],
+      Directory: folder,
+      Serial: serialNumber,
+      ExpiresAt,
+    });
+    if (!flags.json) console.log(folder);
   }
+  if (flags.json) printJson(created);
 }
 
 /** Returns the access level that --role or its older form --access selects. */

@@ -10,8 +10,7 @@ import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
 import { print } from "./print.ts";
-import { table } from "./table.ts";
-import { timeText } from "./volume-backups.ts";
+import { table, timeText } from "./table.ts";
 
 const PATH = "/shoal/v1/cluster-backup";
 

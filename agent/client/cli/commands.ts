@@ -24,6 +24,7 @@ import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
+import { addRevocationCommands } from "./revocation-commands.ts";
 import { addVolumeMoveCommand } from "./volume-move-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
 import { addVolumeInventoryCommands } from "./volume-inventory-commands.ts";
@@ -66,6 +67,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addClusterBackupCommands(program);
   addImageCommands(program);
   addOperationCommands(program);
+  addRevocationCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);
 }
@@ -255,6 +257,7 @@ function addAdministrationCommands(program: Command): void {
       "Limit the user's access to these stacks (cannot be combined with the admin role)",
     )
     .option("--days <number>", "Validity of the certificates in days", "365")
+    .option("--json", "Print the directories, serial numbers and expiry times as JSON")
     .action((given: string | undefined, flags: ApiCertificateFlags) =>
       orExit(async () => {
         const lists = [flags.stack ?? [], flags.host ?? []];

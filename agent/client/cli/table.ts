@@ -22,3 +22,6 @@ export function ago(time: string, nowMs: number): string {
   if (seconds < 7_200) return `${Math.round(seconds / 60)} min ago`;
   return `${Math.round(seconds / 3_600)} h ago`;
 }
+
+/** Formats an RFC 3339 time in UTC, to the second. */
+export const timeText = (time: string) => `${time.slice(0, 19).replace("T", " ")} UTC`;

@@ -7,7 +7,7 @@ import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
 import { print } from "./print.ts";
-import { table } from "./table.ts";
+import { table, timeText } from "./table.ts";
 
 export type VolumeBackupFlags = { slot?: string; force?: boolean; detach?: boolean };
 export type VolumeRestoreFlags = {
@@ -20,9 +20,6 @@ export type VolumeRestoreFlags = {
 };
 
 const pathOf = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
-
-/** Formats an RFC 3339 time in UTC, to the second. */
-export const timeText = (time: string) => `${time.slice(0, 19).replace("T", " ")} UTC`;
 
 export async function backUpVolumes(
   api: ApiClient,

@@ -26,6 +26,7 @@ import type { VolumeQueries } from "../../inventory/volume-queries.ts";
 import { createLogSource, type LogSource } from "../../logs/source.ts";
 import { type ClusterEventsSink, createClusterEvents } from "../../manager/cluster-events.ts";
 import { createSpecVersions, type SpecVersionsSink } from "../../manager/spec-versions.ts";
+import { type LocalRevocations, openLocalRevocations } from "../../revocation/local-list.ts";
 import { type NodeLock, openLock } from "../../sealing/lock.ts";
 import { resealStorageKey } from "../../sealing/storage-key.ts";
 import { openVault, removeDataKeys, type Vault } from "../../sealing/vault.ts";
@@ -82,6 +83,7 @@ export type NodeHost = {
   readonly dataDir: string;
   readonly lock: NodeLock;
   readonly vault: Vault;
+  readonly revocations: LocalRevocations;
   /** Rewrites the node's private key files, encrypting them with the current key from lock.json (sealing/lock.ts). */
   reseal(tls: TlsIdentity): void;
   readonly attachments: Attachments;
@@ -188,6 +190,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
     dataDir,
     lock,
     vault,
+    revocations: openLocalRevocations(dataDir, log.child({ component: "api" })),
     reseal: (tls) => {
       savePki(dataDir, tls, lock.files);
       vault.save();

@@ -121,6 +121,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /swarm{,/unlockkey}",
       "GET,PUT,DELETE /shoal/v1/cluster-backup",
       "GET /shoal/v1/cluster-backup/snapshots",
+      "GET,POST,DELETE /shoal/v1/revocations",
       "POST /shoal/v1/cluster-backup/run",
       "POST /swarm/{init,join,leave,unlock,update}",
       "GET /shoal/v1/{backup,program,nodes/:id/program,vault}",

@@ -351,6 +351,21 @@ const hostile: (() => Call)[] = [
     path: "/shoal/v1/rebalance",
     body: pick([input.wrongField({ DryRun: true }), asJson({ Services: [`x${oddName()}`] })]),
   }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/revocations",
+    body: pick([
+      badText(),
+      "{}",
+      asJson({ Serial: `x${oddName()}` }),
+      asJson({ User: pick(["", 1, "x".repeat(65)]) }),
+      asJson({ Serial: "1", ExpiresAt: "soon" }),
+    ]),
+  }),
+  () => ({
+    method: "DELETE",
+    path: `/shoal/v1/revocations?${pick(["user", "serial"])}=${oddName()}`,
+  }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),

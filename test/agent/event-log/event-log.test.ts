@@ -104,6 +104,7 @@ test("a service entry lists the changed spec fields without secrets", () => {
   expect(teller({ ...update({}, {}), index: 10 })).toBeUndefined();
   const forced = { TaskTemplate: { ...TaskTemplate, ForceUpdate: 1 } };
   expect(teller(update({}, forced))?.text).toBe("restarted");
+  expect(teller(update({}, {}))?.text).toBe("updated without changes");
 });
 
 test("an OOM kill has its own entry, even just after another failure of the service", () => {
