@@ -3,6 +3,7 @@ import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
 import { addClientCommands } from "./client/cli/commands.ts";
+import { exitOnOutputError } from "./client/cli/print.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
 import { forbidCoreDumps } from "./host/core-dumps.ts";
 import { startDnsEarly } from "./node/local/dns-thread.ts";
@@ -109,4 +110,11 @@ addClientCommands(program, spawnWorker);
 
 // Parse the arguments only when run as the main module. The documentation generator and the compatibility test import
 // this file just to inspect the commands.
-if (import.meta.main) await program.parseAsync();
+if (import.meta.main) {
+  // The long-running processes do not use standard output, and opening it would cost them memory.
+  program.hook("preAction", (_program, command) => {
+    if (!["agent", "keep-socket", "standby"].includes(command.name()))
+      process.stdout.on("error", exitOnOutputError);
+  });
+  await program.parseAsync();
+}

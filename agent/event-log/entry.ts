@@ -1,6 +1,11 @@
 /** The event log's entry type. The browser console imports this file too. */
 import type { UnixMs } from "../../core/ids.ts";
 
+/** The maximum number of entries in a response. If more match, the newest are returned. */
+export const EVENTS_PER_RESPONSE_MAX = 5_000;
+/** The response header with the position from which the next request can continue. */
+export const EVENT_CURSOR_HEADER = "Shoal-Event-Cursor";
+
 export type Attributes = Record<string, string>;
 export type EventLogEntry = {
   atMs: UnixMs;

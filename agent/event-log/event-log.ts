@@ -27,13 +27,23 @@ const AGGREGATE_MS = 70_000;
 const AGGREGATED_MAX = 1_000;
 /** Lines to decrypt before yielding to the event loop. */
 const LINES_PER_BATCH = 500;
+/** The number of latest entries that stay in memory for readers with a cursor. */
+const LATEST_MAX = 256;
 
 export type EventLog = {
   /** Writes an entry for each applied state change that is worth logging. */
   recordChanges(changes: readonly Change[]): void;
   write(entry: EventLogEntry | undefined): void;
-  /** Returns the entries in a time range, oldest first. */
-  read(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
+  /**
+   * Returns the entries in a time range, oldest first. With a recent `cursor` of this log, returns only those written
+   * after it, without reading the files.
+   */
+  read(span: {
+    sinceMs: UnixMs;
+    untilMs: UnixMs;
+    cursor?: string | undefined;
+  }): Promise<EventLogEntry[]>;
+  cursor(): string;
   close(): Promise<void>;
 };
 
@@ -53,6 +63,20 @@ export function openEventLog(options: {
   let buffered = "";
   let timer: Timer | undefined;
   let writing = Promise.resolve();
+
+  // The prefix makes the cursors of another manager, or from before a restart, invalid.
+  const cursorPrefix = `${crypto.randomUUID()}.`;
+  const latest: EventLogEntry[] = [];
+  let writtenCount = 0;
+  const remember = (entry: EventLogEntry) => {
+    writtenCount += 1;
+    if (latest.push(entry) > LATEST_MAX) latest.shift();
+  };
+  const entriesAfter = (cursor: string | undefined): EventLogEntry[] | undefined => {
+    if (!cursor?.startsWith(cursorPrefix)) return undefined;
+    const count = writtenCount - Number(cursor.slice(cursorPrefix.length));
+    return count >= 0 && count <= latest.length ? latest.slice(latest.length - count) : undefined;
+  };
 
   const flush = async () => {
     const text = buffered;
@@ -81,6 +105,7 @@ export function openEventLog(options: {
 
   const write = (entry: EventLogEntry | undefined) => {
     if (!entry || buffered.length >= fileBytesMax) return;
+    remember(entry);
     buffered += `${sealer.sealText(SEAL_CONTEXTS.eventLog, JSON.stringify(entry))}\n`;
     timer ??= setTimeout(() => void queueFlush(), WRITE_DELAY_MS);
   };
@@ -92,6 +117,7 @@ export function openEventLog(options: {
     write(pending?.entry);
   };
   const aggregate = (entry: AggregatedEntry) => {
+    remember(entry);
     const { counts } = entry;
     const pending = aggregating.get(counts);
     if (pending) {
@@ -119,11 +145,19 @@ export function openEventLog(options: {
       }
       for (const entry of buildMoveEntries(changes)) aggregate(entry);
     },
-    read: async ({ sinceMs, untilMs }) => {
-      await queueFlush();
+    cursor: () => `${cursorPrefix}${writtenCount}`,
+    read: async ({ sinceMs, untilMs, cursor }) => {
       const oldestMs = Math.max(sinceMs, nowMs() - AGE_MS_MAX);
       const isInRange = ({ atMs }: EventLogEntry) => atMs >= oldestMs && atMs <= untilMs;
       const entries = new Map<string, EventLogEntry>();
+      const sorted = () => [...entries.values()].sort((a, b) => a.atMs - b.atMs);
+      const added = entriesAfter(cursor);
+      if (added) {
+        for (const entry of added.filter(isInRange))
+          entries.set(entry.counts ?? JSON.stringify(entry), entry);
+        return sorted();
+      }
+      await queueFlush();
       for (const path of [rotatedPath, currentPath]) {
         const lines = (await readFile(path, "utf8").catch(emptyOnIoError)).split("\n");
         for (const [index, line] of lines.entries()) {
@@ -137,7 +171,7 @@ export function openEventLog(options: {
       }
       for (const [counts, { entry }] of aggregating)
         if (isInRange(entry)) entries.set(counts, entry);
-      return [...entries.values()].sort((a, b) => a.atMs - b.atMs);
+      return sorted();
     },
     close: () => {
       stopListening();

@@ -10,13 +10,15 @@
  * 3. No line is repeated: a lost stream resumes after the last line of each task.
  */
 import { ClusterError } from "../../core/errors.ts";
+import type { Service } from "../../core/objects/service.ts";
+import { STACK_LABEL } from "../../core/objects/stack.ts";
 import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../../core/objects/task.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { LogLink } from "./link.ts";
 import { mergeByTime, type RecordSource } from "./merge.ts";
 import { createNodeLogs, type Line, type NodeLogs } from "./node-logs.ts";
 import type { LogItem } from "./render.ts";
-import { createResume, type RequestedTask } from "./resume.ts";
+import { createResume, type RequestedTask, type Resume } from "./resume.ts";
 
 export const WINDOW_BYTES = 128 * 1024;
 export const TOTAL_WINDOW_BYTES = 8 * 1024 * 1024;
@@ -43,8 +45,11 @@ export type LogDeps = {
 };
 
 export type LogRequest = {
-  kind: "service" | "task";
+  kind: "service" | "task" | "stack";
+  /** The ID of the service or task, or the name of the stack. */
   id: string;
+  /** For a stack: the names of the services to include. @default all */
+  services?: readonly string[];
   stdout: boolean;
   stderr: boolean;
   follow: boolean;
@@ -63,12 +68,16 @@ export type LogCollection = {
 };
 
 /**
- * Starts collecting a service's or task's log.
+ * Starts collecting a log. To continue after the last lines of an earlier collection, pass the same `earlier` to both.
  * @throws {ClusterError} with code `unavailable` if the cluster has no leader.
  */
-export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<LogCollection> {
+export async function collectLogs(
+  ports: LogDeps,
+  wish: LogRequest,
+  earlier?: Resume,
+): Promise<LogCollection> {
   const link = await ports.link();
-  const resume = createResume();
+  const resume = earlier ?? createResume();
   const nodes = new Map<string, NodeLogs>();
   const known = new Set<string>();
   /** Without `follow`: the reasons for missing logs, which are reported at the end. */
@@ -123,7 +132,8 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
       tasks.filter(({ id }) => !known.has(id)),
       isFirstTime ? wish : {},
     );
-    if (!wish.follow) for (const id of unplaced) reasons.add(`task ${id} has not been scheduled`);
+    if (!wish.follow && wish.kind !== "stack")
+      for (const id of unplaced) reasons.add(`task ${id} has not been scheduled`);
     // Register all nodes before opening any stream, because each stream's flow control window depends on the number of
     // nodes.
     for (const nodeId of byNode.keys()) {
@@ -131,7 +141,7 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
     }
     for (const [nodeId, wanted] of byNode) {
       for (const { ref } of wanted) known.add(ref.taskId);
-      nodes.get(nodeId)?.add(wanted);
+      nodes.get(nodeId)?.add(earlier && wish.follow ? wanted.map(resume.after) : wanted);
     }
     const ids = new Set(tasks.map((task) => task.id));
     for (const id of known) {
@@ -214,8 +224,27 @@ export async function collectLogs(ports: LogDeps, wish: LogRequest): Promise<Log
   };
 }
 
-function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task[] {
-  if (kind === "service") return [...view.tasksByService(id), ...view.standbysByService(id)];
+/** Returns the services of a stack, whether `shoal stack` or `docker stack` deployed it. */
+export function stackServices(
+  view: ClusterView,
+  { id, services }: Pick<LogRequest, "id" | "services">,
+): Service[] {
+  return view
+    .services()
+    .filter(
+      ({ spec }) => spec.Labels?.[STACK_LABEL] === id && (services?.includes(spec.Name) ?? true),
+    );
+}
+
+function selectTasks(view: ClusterView, request: LogRequest): readonly Task[] {
+  const { kind, id } = request;
+  const tasksOf = (serviceId: string) => [
+    ...view.tasksByService(serviceId),
+    ...view.standbysByService(serviceId),
+  ];
+  if (kind === "service") return tasksOf(id);
+  if (kind === "stack")
+    return stackServices(view, request).flatMap((service) => tasksOf(service.id));
   const task = view.task(id);
   return task ? [task] : [];
 }
@@ -224,11 +253,9 @@ function selectTasks(view: ClusterView, { kind, id }: LogRequest): readonly Task
  * Returns true if a followed log will get no new tasks. This is the case if the service or task was removed. It is also
  * the case if the task has exited and is in `known`, the set of tasks whose logs were already requested.
  */
-function hasEnded(
-  view: ClusterView,
-  { kind, id }: LogRequest,
-  known: ReadonlySet<string>,
-): boolean {
+function hasEnded(view: ClusterView, request: LogRequest, known: ReadonlySet<string>): boolean {
+  const { kind, id } = request;
+  if (kind === "stack") return stackServices(view, request).length === 0;
   if (kind === "service") {
     return view.service(id) === undefined && view.tasksByService(id).length === 0;
   }

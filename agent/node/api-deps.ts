@@ -83,6 +83,7 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
       return () => void host.changeListeners.delete(handler);
     },
     writeEventLog: (entry) => managerOf(life.now.state)?.services.eventLog?.write(entry),
+    eventLogCursor: () => managerOf(life.now.state)?.services.eventLog?.cursor(),
     readEventLog: async (span) =>
       (await requireManager()).parts.services.eventLog?.read(span) ?? [],
     openLine: async (nodeId, user) =>

@@ -1,5 +1,10 @@
 /** Parses times typed by users. This file has no imports, because the web console also loads it. */
 
+/** Returns true for a duration such as `1h30m`. */
+export function isDuration(text: string): boolean {
+  return /^(?:\d+(?:\.\d+)?(?:h|ms|m|s))+$/.test(text);
+}
+
 /**
  * Converts `HH:MM[:SS]` to the Unix time of its most recent occurrence. This uses the client's time zone, which may
  * differ from the agent's. Other formats are returned trimmed but otherwise unchanged.

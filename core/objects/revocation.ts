@@ -23,6 +23,7 @@ export type RevocationList = {
 
 export type CertificateIdentity = { user: string; serial: string; issuedAtMs: UnixMs };
 
+/** Returns true if the entry covers the certificate. */
 export function revokes(
   { user, serial, atMs }: Revocation,
   certificate: CertificateIdentity,
@@ -37,11 +38,4 @@ export function normalizeSerial(text: string): string {
     .replaceAll(":", "")
     .replace(/^0+(?=.)/, "")
     .toUpperCase();
-}
-
-/** Names the certificates that an entry covers, for use in messages. */
-export function describeRevocation({ user, serial, atMs }: Revocation): string {
-  if (serial === undefined)
-    return `the certificates issued to "${user}" until ${new Date(atMs).toISOString()}`;
-  return `certificate ${serial}${user === undefined ? "" : ` of "${user}"`}`;
 }

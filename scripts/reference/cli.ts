@@ -48,7 +48,7 @@ export function agentFlagTable(): string {
 }
 
 /** Returns the visible commands that can be run, leaving out groups such as `shoal stack`. */
-function documentedCommands(command: Command): Command[] {
+export function documentedCommands(command: Command): Command[] {
   if (command.commands.length === 0) return [command];
   const visible = command.createHelp().visibleCommands(command);
   // Commander also lists its implicit help command, which is not in `commands`.

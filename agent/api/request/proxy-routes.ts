@@ -51,6 +51,13 @@ export const PROXY_ROUTES = {
     scope: "object",
     upstream: "streams",
   },
+  stackLogs: {
+    method: "GET",
+    path: "/shoal/v1/stacks/:name/logs",
+    role: "look",
+    scope: "stack",
+    upstream: "streams",
+  },
 
   listNetworks: {
     method: "GET",

@@ -1,6 +1,10 @@
 /** Routes that read this manager's event log (../../event-log), and reconstruct earlier cluster states from it. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { EventLogEntry } from "../../event-log/entry.ts";
+import {
+  EVENT_CURSOR_HEADER,
+  EVENTS_PER_RESPONSE_MAX,
+  type EventLogEntry,
+} from "../../event-log/entry.ts";
 import {
   stateAttributes,
   type CurrentObject,
@@ -15,8 +19,6 @@ import { parseTime } from "./events.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 
-/** The maximum number of entries in a response. If more match, the newest are returned. */
-const ENTRIES_MAX = 5_000;
 const SINCE_DEFAULT = "24h";
 
 export const EVENT_LOG_ROUTES = [
@@ -33,6 +35,7 @@ export const EVENT_LOG_ROUTES = [
         until: "Same format as since (default: now)",
         about:
           "Include only entries about this object (ID or name). For a service, includes its tasks",
+        cursor: `The ${EVENT_CURSOR_HEADER} header of an earlier response, to omit the entries written before it. An outdated cursor is ignored, so entries can repeat`,
       },
       responses: {
         200: json(
@@ -46,12 +49,19 @@ export const EVENT_LOG_ROUTES = [
       const until = c.req.query("until");
       const untilMs = until ? readTime(deps, "until", until) : Number.POSITIVE_INFINITY;
       const about = c.req.query("about") || undefined;
-      const entries = await visibleEntries(deps, await deps.readEventLog({ sinceMs, untilMs }));
+      // Take the next cursor first, so that an entry written during the read is repeated rather than skipped.
+      const nextCursor = deps.eventLogCursor();
+      if (nextCursor !== undefined) c.header(EVENT_CURSOR_HEADER, nextCursor);
+      const cursor = c.req.query("cursor");
+      const entries = await visibleEntries(
+        deps,
+        await deps.readEventLog({ sinceMs, untilMs, cursor }),
+      );
       const matching = entries.filter(
         ({ id, name }) =>
           about === undefined || id === about || name === about || name.startsWith(`${about}.`),
       );
-      return c.json(matching.slice(-ENTRIES_MAX));
+      return c.json(matching.slice(-EVENTS_PER_RESPONSE_MAX));
     },
   }),
 
@@ -97,7 +107,7 @@ export const EVENT_LOG_ROUTES = [
   }),
 ];
 
-function readTime(deps: ApiContext["deps"], name: string, text: string): number {
+export function readTime(deps: ApiContext["deps"], name: string, text: string): number {
   const atMs = parseTime(text, deps.nowMs());
   if (atMs !== undefined) return atMs;
   throw new ClusterError(

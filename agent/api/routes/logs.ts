@@ -1,13 +1,21 @@
 /**
- * Serves GET /services/{id}/logs and /tasks/{id}/logs. agent/logs collects the lines from the nodes.
+ * Serves the logs of services, tasks and stacks. agent/logs collects the lines from the nodes.
  * Source: Docker Engine API, ServiceLogs, TaskLogs; moby api/server/router/swarm/helpers.go.
  */
 import type { Context } from "hono";
 import { ClusterError } from "../../../core/errors.ts";
 import type { TaskSpec } from "../../../core/objects/task.ts";
 import { createFairLimit } from "../../host/fair-limit.ts";
-import { collectLogs, type LogCollection, type LogRequest } from "../../logs/collect.ts";
-import { renderItems, type RenderOptions } from "../../logs/render.ts";
+import {
+  collectLogs,
+  type LogCollection,
+  type LogRequest,
+  stackServices,
+} from "../../logs/collect.ts";
+import { type LogItem, renderItems, type RenderOptions } from "../../logs/render.ts";
+import { collectStackLogs, createStackLogRenderer } from "../../logs/stack-logs.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { readTime } from "./event-log.ts";
 import type { ApiContext } from "./context.ts";
 import { isTruthy } from "../../specs/request/go-values.ts";
 import { findScopedService, findScopedTask } from "../authz/stack-scope.ts";
@@ -21,6 +29,8 @@ import { perApp, route } from "./route.ts";
 export const LOG_REQUESTS_MAX = 128;
 /** The first API version that has a separate content type for multiplexed streams. */
 const MULTIPLEXED_SINCE = "1.42";
+/** A later time would overflow the engine's nanoseconds. */
+const SINCE_MS_MAX = Date.UTC(2200, 0);
 
 const limitOf = perApp(() =>
   createFairLimit(LOG_REQUESTS_MAX, () => "log streams on this manager"),
@@ -52,7 +62,71 @@ export const LOG_ROUTES = [
       return streamLogs(c, context, "task", target, options);
     },
   }),
+
+  route({
+    ...PROXY_ROUTES.stackLogs,
+    openapi: {
+      operationId: "getStackLogs",
+      summary: "Read the logs of a stack's services, merged by time",
+      query: {
+        service:
+          "Include only this service, named with or without the stack's prefix; can be repeated",
+        follow: "If true, keep sending new lines, including those of new tasks and services",
+        tail: "The number of existing lines for each task (default: all)",
+        since: "A date, a Unix timestamp, or a duration before now such as 90m",
+      },
+      responses: {
+        200: "One JSON object per line: Time, Service, Task, TaskID, Node, Stream and Text; or Warning; or, at the end of an incomplete log, Error",
+        404: "The stack has no services, or not the named one",
+      },
+    },
+    handler: async (c, context) => {
+      const { deps } = context;
+      const id = c.req.param("name");
+      const [since, tail] = [c.req.query("since"), parseTail(c.req.query("tail") ?? "")];
+      const sinceMs = since === undefined ? 0 : readTime(deps, "since", since);
+      const request: LogRequest = {
+        kind: "stack",
+        id,
+        stdout: true,
+        stderr: true,
+        details: false,
+        follow: isTruthy(c.req.query("follow")),
+        ...(tail === undefined ? {} : { tail }),
+        ...(sinceMs > 0 ? { since: (Math.min(sinceMs, SINCE_MS_MAX) / 1_000).toFixed(3) } : {}),
+        ...(await deps.read((view) => selectServices(view, id, c.req.queries("service")))),
+      };
+      const body = await openLogBody(
+        context,
+        request,
+        collectStackLogs,
+        createStackLogRenderer(deps.logs),
+      );
+      return c.body(body, 200, { "Content-Type": "application/x-ndjson" });
+    },
+  }),
 ];
+
+/** @throws {ClusterError} with code `not-found` if the stack has no services, or lacks one of `refs`. */
+function selectServices(
+  view: ClusterView,
+  stack: string,
+  refs: readonly string[] | undefined,
+): Pick<LogRequest, "services"> {
+  const names = new Set(stackServices(view, { id: stack }).map(({ spec }) => spec.Name));
+  if (names.size === 0)
+    throw new ClusterError("not-found", `Stack "${stack}" has no services: see shoal stack ls`);
+  if (!refs) return {};
+  const services = [...new Set(refs)].map((ref) => {
+    const name = [`${stack}_${ref}`, ref].find((candidate) => names.has(candidate));
+    if (name !== undefined) return name;
+    throw new ClusterError(
+      "not-found",
+      `Stack "${stack}" has no service "${ref}". Its services are: ${[...names].sort().join(", ")}`,
+    );
+  });
+  return { services };
+}
 
 async function streamLogs(
   c: Context,
@@ -63,26 +137,41 @@ async function streamLogs(
 ): Promise<Response> {
   const { deps } = context;
   const isMultiplexed = !target.isTty && (await hasMultiplexedType(context, c.req.url));
+  const { timestamps: _, ...request } = options;
+  const format = { ...options, isTty: target.isTty };
+  const nowText = () => new Date(deps.nowMs()).toISOString().replace("Z", "000000Z");
+  const body = await openLogBody(
+    context,
+    { ...request, kind, id: target.id },
+    collectLogs,
+    (items) => renderItems(items, format, nowText),
+  );
+  return c.body(body, 200, {
+    "Content-Type": `application/vnd.docker.${isMultiplexed ? "multiplexed" : "raw"}-stream`,
+  });
+}
+
+type Render = (items: readonly LogItem[]) => Uint8Array;
+
+/** Starts a collection, which counts against the caller's share of log requests until the body ends. */
+async function openLogBody(
+  context: ApiContext,
+  request: LogRequest,
+  collect: typeof collectStackLogs,
+  render: Render,
+): Promise<ReadableStream<Uint8Array>> {
   const user = currentCaller()?.name;
   const release = limitOf(context).acquire(user);
-  let collection: LogCollection;
   try {
-    const { timestamps: _, ...request } = options;
-    collection = await collectLogs(deps.logs, {
+    const collection = await collect(context.deps.logs, {
       ...request,
-      kind,
-      id: target.id,
       ...(user === undefined ? {} : { user }),
     });
+    return logBody(collection, render, release);
   } catch (error) {
     release();
     throw error;
   }
-  const format = { ...options, isTty: target.isTty };
-  const body = logBody(collection, format, () => deps.nowMs(), release);
-  return c.body(body, 200, {
-    "Content-Type": `application/vnd.docker.${isMultiplexed ? "multiplexed" : "raw"}-stream`,
-  });
 }
 
 /**
@@ -97,7 +186,7 @@ function isTtyOf({ PluginSpec, ContainerSpec }: TaskSpec): boolean {
   );
 }
 
-export type LogOptions = Omit<LogRequest, "kind" | "id" | "user"> &
+export type LogOptions = Omit<LogRequest, "kind" | "id" | "user" | "services"> &
   Pick<RenderOptions, "timestamps">;
 
 /**
@@ -159,8 +248,7 @@ async function hasMultiplexedType({ engine }: ApiContext, url: string): Promise<
 /** Returns a stream that collects logs only as fast as the client reads, and stops when the client disconnects. */
 function logBody(
   collection: LogCollection,
-  format: RenderOptions,
-  nowMs: () => number,
+  render: Render,
   onEnd: () => void,
 ): ReadableStream<Uint8Array> {
   let isClosed = false;
@@ -170,7 +258,6 @@ function logBody(
     collection.close();
     onEnd();
   };
-  const nowText = () => new Date(nowMs()).toISOString().replace("Z", "000000Z");
   return new ReadableStream<Uint8Array>(
     {
       pull: async (controller) => {
@@ -182,7 +269,7 @@ function logBody(
               controller.close();
               return;
             }
-            const bytes = renderItems(items, format, nowText);
+            const bytes = render(items);
             // Keep reading if there is nothing to send. After an empty chunk, the stream would not call `pull` again.
             if (bytes.length === 0) continue;
             controller.enqueue(bytes);

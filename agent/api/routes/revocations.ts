@@ -2,13 +2,13 @@
 import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import {
-  describeRevocation,
   normalizeSerial,
   type Revocation,
   REVOCATIONS_MAX,
 } from "../../../core/objects/revocation.ts";
 import { requireLevel, REVOCATION_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
+import { describeRevocation } from "../../revocation/describe.ts";
 import { digestOf } from "../../revocation/local-list.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { nodeName } from "../../specs/request/lookup.ts";

@@ -21,6 +21,7 @@ import { nodeName } from "../../specs/request/lookup.ts";
 import { partitionedNetworks } from "../../specs/validate/partitioned-networks.ts";
 import { heldTaskNotes } from "./held-tasks.ts";
 import { cronNotes, idleSummary } from "./why-cron.ts";
+import { isHealthy } from "./why-health.ts";
 import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../remote/find-container.ts";
 import { findScopedService, findScopedTask, scopedView } from "../authz/stack-scope.ts";
@@ -37,6 +38,8 @@ export type WhyReport = {
   id: string;
   name: string;
   summary: string;
+  /** Whether the tasks run as desired (why-health.ts). Absent in the responses of 0.2.0 and older. */
+  isHealthy?: boolean;
   /**
    * Reasons other than scheduling that keep tasks from running, such as a paused update, a restart delay or zero
    * replicas.
@@ -86,6 +89,7 @@ export function whyReport(view: ClusterView, ref: string, nowMs: UnixMs): WhyRep
     id: task?.id ?? service?.id ?? "",
     name: task ? taskName(task) : (service?.spec.Name ?? ""),
     summary: "",
+    isHealthy: service !== undefined && isHealthy(view, service, task && tasks, nowMs),
     notes: [
       ...notesOf(view, service, activeTasks, nowMs),
       ...(service ? unreachableNodeNotes(view, service, alive, nowMs) : []),

@@ -9,7 +9,7 @@ import { fetchClusterState } from "../../backups/cluster-state.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { table, timeText } from "./table.ts";
 
 const PATH = "/shoal/v1/cluster-backup";
@@ -73,7 +73,7 @@ export async function showClusterBackup(api: ApiClient, flags: { json?: boolean 
     print(`Keep:       ${keep.join(",") || "all"}\nImage:      ${info.Image}\n`);
   }
   const Snapshots = (await (await api.request(`${PATH}/snapshots`)).json()) as SnapshotInfo[];
-  if (flags.json) process.stdout.write(`${JSON.stringify({ ...info, Snapshots }, undefined, 2)}\n`);
+  if (flags.json) printJson({ ...info, Snapshots });
   else
     print(
       table(

@@ -20,6 +20,8 @@ import {
   addVolumeBackupCommands,
   withRepositoryKeys,
 } from "./backup-commands.ts";
+import { addCompletionCommands } from "./completion-commands.ts";
+import { requireDryRunForJson } from "./dry-run-json.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
@@ -35,6 +37,7 @@ import type { EventFlags } from "./events.ts";
 import type { RestoreFlags } from "./restore.ts";
 import type { UiFlags } from "./ui.ts";
 import type { UpgradeFlags } from "./upgrade.ts";
+import type { WhyFlags } from "./why.ts";
 import type { WipeFlags } from "./wipe.ts";
 import { addStackCommands } from "./stack-commands.ts";
 
@@ -68,6 +71,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addImageCommands(program);
   addOperationCommands(program);
   addRevocationCommands(program);
+  addCompletionCommands(program);
   addWipeCommand(program, spawn);
   acceptVersionEverywhere(program);
 }
@@ -75,20 +79,24 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
 function addInspectionCommands(program: Command): void {
   withEndpoint(program.command("status"))
     .description("Show the status of this node and its cluster as JSON")
-    .action((_flags: unknown, command: Command) =>
+    .option("--json", "Print JSON, which is the default")
+    .addOption(new Option("--pretty", "Print a readable summary instead").conflicts("json"))
+    .action((flags: { pretty?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printStatus } = await import("./status.ts");
-        await printStatus(api);
+        await printStatus(api, flags);
       }),
     );
 
   withEndpoint(program.command("why"))
     .description("Explain why a service or task is not running, with its recent failures")
     .argument("<service or task>", "Name, ID or ID prefix")
-    .action((ref: string, _flags: unknown, command: Command) =>
+    .option("--exit-code", "Exit with 3 if the service or task is not healthy")
+    .option("--json", "Print JSON")
+    .action((ref: string, flags: WhyFlags, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printWhy } = await import("./why.ts");
-        await printWhy(api, ref);
+        await printWhy(api, ref, flags);
       }),
     );
 
@@ -120,7 +128,8 @@ function addInspectionCommands(program: Command): void {
       "--at <time>",
       "Show the state of services and nodes at this past time, and what has changed since then",
     )
-    .option("--json", "Print JSON")
+    .addOption(new Option("-f, --follow", "Keep printing new events").conflicts(["until", "at"]))
+    .option("--json", "Print JSON; with --follow, one event per line")
     .action((name: string | undefined, flags: EventFlags, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { printEvents } = await import("./events.ts");
@@ -215,6 +224,8 @@ function addAdministrationCommands(program: Command): void {
       "--dry-run",
       "Print the order in which the hosts would be upgraded, without changing anything",
     )
+    .option("--json", "With --dry-run, print the plan as JSON")
+    .hook("preAction", requireDryRunForJson)
     .action((flags: UpgradeFlags, command: Command) =>
       runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
         const { upgradeCluster } = await import("./upgrade.ts");

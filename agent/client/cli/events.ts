@@ -1,9 +1,12 @@
 /** `shoal events`: prints the cluster's event log. */
+import { once } from "node:events";
 import { type Attributes, type EventLogEntry, formatEntry } from "../../event-log/entry.ts";
 import type { HistoricalCluster, HistoricalObject } from "../../event-log/history.ts";
+import { plainLine } from "../../host/plain-text.ts";
 import { resolveTimeOfDay } from "../../specs/parse-time.ts";
-import type { ClusterApi } from "../api-client.ts";
-import { print } from "./print.ts";
+import type { ApiClient } from "../api-client.ts";
+import { followEvents } from "./follow-events.ts";
+import { print, printError, printJsonLine } from "./print.ts";
 import { table } from "./table.ts";
 
 export type EventFlags = {
@@ -11,6 +14,7 @@ export type EventFlags = {
   until?: string;
   at?: string;
   json?: boolean;
+  follow?: boolean;
 };
 
 /**
@@ -18,7 +22,7 @@ export type EventFlags = {
  * @throws {ClusterError} if the cluster is unreachable or returns an error.
  */
 export async function printEvents(
-  api: ClusterApi,
+  api: ApiClient,
   name: string | undefined,
   flags: EventFlags,
 ): Promise<void> {
@@ -26,16 +30,43 @@ export async function printEvents(
   if (flags.at !== undefined) {
     const path = `/shoal/v1/journal/at/${encodeURIComponent(resolveTimeOfDay(flags.at, now))}`;
     const history = (await api.json(path)) as HistoricalCluster;
-    if (flags.json) process.stdout.write(`${JSON.stringify(history)}\n`);
+    if (flags.json) printJsonLine(history);
     else print(renderHistory(history, name));
     return;
   }
   const query = new URLSearchParams({ since: resolveTimeOfDay(flags.since, now) });
   if (flags.until !== undefined) query.set("until", resolveTimeOfDay(flags.until, now));
   if (name !== undefined) query.set("about", name);
+  if (flags.follow) return printFollowed(api, query, flags);
   const entries = (await api.json(`/shoal/v1/journal?${query.toString()}`)) as EventLogEntry[];
-  if (flags.json) process.stdout.write(`${JSON.stringify(entries)}\n`);
+  if (flags.json) printJsonLine(entries);
   else print(renderEvents(entries));
+}
+
+/** Prints each event as one line. The columns only grow, because later values are not known yet. */
+async function printFollowed(
+  api: ApiClient,
+  query: URLSearchParams,
+  { json }: EventFlags,
+): Promise<void> {
+  const widths = { type: 0, name: 0 };
+  for await (const entries of followEvents(api, query, printError)) {
+    for (const { type, name } of entries) {
+      widths.type = Math.max(widths.type, type.length);
+      widths.name = Math.max(widths.name, name.length);
+    }
+    for (const entry of entries) {
+      const cells = [
+        localTime(entry.atMs),
+        entry.type.padEnd(widths.type),
+        entry.name.padEnd(widths.name),
+        formatEntry(entry),
+      ];
+      if (json) printJsonLine(entry);
+      else print(plainLine(cells.join("  ")));
+    }
+    if (process.stdout.writableNeedDrain) await once(process.stdout, "drain");
+  }
 }
 
 export function renderEvents(entries: readonly EventLogEntry[]): string {

@@ -2,18 +2,19 @@
 import net from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import { plainText } from "../../host/plain-text.ts";
-import type { ClusterApi } from "../api-client.ts";
+import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { print } from "./print.ts";
 
 const CONNECTIONS_MAX = 500;
 
 /**
  * Listens on the local port and forwards each connection to the task.
- * @throws {ClusterError} with code `invalid-argument` if `ports` is malformed, or `unavailable` if the local port is in
- * use.
+ * @throws {ClusterError} with code `invalid-argument` if `ports` is malformed, `not-found` if there is no such task, or
+ * `unavailable` if the local port is in use.
  */
 export async function forwardPort(api: ClusterApi, task: string, ports: string): Promise<void> {
   const [localPort, taskPort] = parsePorts(ports);
+  await requireTask(api, task);
   const path = `/shoal/v1/forward/${encodeURIComponent(task)}/${taskPort}`;
   const serve = async (client: net.Socket) => {
     client.on("error", () => client.destroy());
@@ -54,6 +55,14 @@ export async function forwardPort(api: ClusterApi, task: string, ports: string):
   const address = server.address();
   const port = typeof address === "object" && address ? address.port : localPort;
   print(`Forwarding 127.0.0.1:${port} to port ${taskPort} of ${task}. Press Ctrl-C to stop.`);
+}
+
+/** Checks the name before listening. A task on an unreachable node passes, because the node may return. */
+async function requireTask(api: ClusterApi, task: string): Promise<void> {
+  const response = await api.call(`/containers/${encodeURIComponent(task)}/json`);
+  const text = await textOf(response);
+  if (response.ok || response.status >= 500) return;
+  throw new ClusterError("not-found", `Cannot forward to "${task}": ${messageOf(text)}`);
 }
 
 /** Parses `8080:80`, or `80` for the same port on both sides. Local port 0 selects a free port. */

@@ -1,8 +1,9 @@
 /** Defines `shoal node` and `shoal rebalance`. */
 import { type Command, Option } from "commander";
+import { requireDryRunForJson } from "./dry-run-json.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
 
-export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean };
+export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
 
 export function addMaintenanceCommands(program: Command): void {
   const withPlan = (command: Command) =>
@@ -10,6 +11,8 @@ export function addMaintenanceCommands(program: Command): void {
       .addOption(
         new Option("--dry-run", "Show the plan without changing anything").conflicts("detach"),
       )
+      .option("--json", "With --dry-run, print the plan as JSON")
+      .hook("preAction", requireDryRunForJson)
       .option("-y, --yes", "Do not ask for confirmation")
       .option("-d, --detach", "Print the operation's ID instead of waiting for it to finish");
   const effectOf = (flags: PlanFlags) => (flags.dryRun ? "reads" : "changes");

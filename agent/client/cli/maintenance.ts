@@ -8,7 +8,7 @@ import type { RebalanceResponse, RetireResponse } from "../../api/routes/mainten
 import type { ApiClient } from "../api-client.ts";
 import type { PlanFlags } from "./maintenance-commands.ts";
 import { followOperation } from "./operations.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { table } from "./table.ts";
 
 /** The maximum number of skipped services that a plan names for each reason. */
@@ -20,7 +20,8 @@ export async function retireNode(api: ApiClient, ref: string, flags: PlanFlags):
   if (ref === "")
     throw new ClusterError("invalid-argument", "The node's name is empty: see docker node ls");
   const plan = await send(ref, true);
-  show(renderRetirement(plan), flags);
+  if (flags.json) printJson(plan);
+  else show(renderRetirement(plan), flags);
   if (plan.Problems.length > 0) {
     throw new ClusterError(
       "failed-precondition",
@@ -40,7 +41,8 @@ export async function rebalance(
   const send = (DryRun: boolean) =>
     post<RebalanceResponse>(api, "/shoal/v1/rebalance", { Services, DryRun });
   const plan = await send(true);
-  show(renderRebalancing(plan), flags);
+  if (flags.json) printJson(plan);
+  else show(renderRebalancing(plan), flags);
   const count = plan.Moves.length;
   if (count === 0 || !(await isConfirmed(`Move ${tasksText(count)}?`, flags))) return;
   const { OperationID } = await send(false);

@@ -6,7 +6,8 @@ import type { NetReport } from "../../../net/rpc/methods.ts";
 import { askDns } from "../../doctor/probes.ts";
 import { renderReport } from "../../doctor/render.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { EXIT_CODES } from "./exit-codes.ts";
+import { print, printJson } from "./print.ts";
 
 /**
  * Requests the network diagnostics and prints the report. Sets exit code 1 if the report has errors, but not for
@@ -23,9 +24,9 @@ export async function runDoctor(
   const query = flags.node === undefined ? "" : `?node=${encodeURIComponent(flags.node)}`;
   const response = await api.request(`/shoal/v1/net/doctor${query}`);
   const report = (await response.json()) as NetReport;
-  const text = flags.json === true ? JSON.stringify(report, null, 2) : renderReport(report);
-  print(text);
-  if (report.errors > 0) process.exitCode = 1;
+  if (flags.json === true) printJson(report);
+  else print(renderReport(report));
+  if (report.errors > 0) process.exitCode = EXIT_CODES.failed;
 }
 
 /**

@@ -18,10 +18,11 @@ export function addOperationCommands(program: Command): void {
   withEndpoint(operation.command("wait"))
     .description("Show an operation's progress until it ends; exits with 1 if it fails")
     .argument("<operation>", "ID or ID prefix")
-    .action((ref: string, _flags: unknown, command: Command) =>
+    .option("--json", "Print the ended operation as JSON, and its progress on standard error")
+    .action((ref: string, flags: { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { followOperation } = await import("./operations.ts");
-        await followOperation(api, ref);
+        await followOperation(api, ref, flags);
       }),
     );
   withEndpoint(operation.command("cancel"))

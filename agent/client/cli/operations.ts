@@ -1,15 +1,14 @@
 /** `shoal operation`, and the progress display of every command that starts an operation. */
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { ClusterError } from "../../../core/errors.ts";
 import { sizeText } from "../../../core/size-text.ts";
 import type { OperationInfo } from "../../api/routes/operations.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
 import { createProgress } from "./progress.ts";
+import { readWithRetry } from "./reconnect.ts";
 import { ago, table } from "./table.ts";
 
 const POLL_MS = 200;
-/** How long the cluster may be unreachable, as during an election or an agent restart, before the client gives up. */
-const UNREACHABLE_MS_MAX = 120_000;
 const SHORT_ID_LENGTH = 12;
 
 const pathOf = (ref: string) => `/shoal/v1/operations/${encodeURIComponent(ref)}`;
@@ -28,18 +27,21 @@ export async function listOperations(api: ApiClient, flags: { json?: boolean }):
 }
 
 /**
- * Prints an operation's steps until it ends. With `detach`, prints only its ID.
+ * Prints an operation's steps until it ends. With `detach`, prints only its ID. With `json`, prints the ended
+ * operation, and its steps on standard error.
  * @throws {ClusterError} with the operation's message if it fails.
  */
 export async function followOperation(
   api: ApiClient,
   ref: string,
-  flags: { detach?: boolean } = {},
+  flags: { detach?: boolean; json?: boolean } = {},
 ): Promise<void> {
   if (flags.detach) return print(ref);
-  const { State, Title, Message } = await waitForEnd(api, ref);
+  const operation = await waitForEnd(api, ref, flags.json ? process.stderr : process.stdout);
+  const { State, Title, Message } = operation;
+  if (flags.json) printJson(operation);
   if (State === "failed") throw new ClusterError("docker", `Failed to ${Title}: ${Message}`);
-  print(Message);
+  if (!flags.json) print(Message);
 }
 
 export async function cancelOperation(api: ApiClient, ref: string): Promise<void> {
@@ -49,8 +51,12 @@ export async function cancelOperation(api: ApiClient, ref: string): Promise<void
   throw new ClusterError("docker", `The operation finished before it was cancelled: ${Message}`);
 }
 
-async function waitForEnd(api: ApiClient, ref: string): Promise<OperationInfo> {
-  const progress = createProgress();
+async function waitForEnd(
+  api: ApiClient,
+  ref: string,
+  output: NodeJS.WriteStream = process.stdout,
+): Promise<OperationInfo> {
+  const progress = createProgress(output);
   let step = "";
   for (;;) {
     const operation = await readOperation(api, ref);
@@ -64,24 +70,11 @@ async function waitForEnd(api: ApiClient, ref: string): Promise<OperationInfo> {
 }
 
 async function readOperation(api: ApiClient, ref: string): Promise<OperationInfo> {
-  const deadlineMs = performance.now() + UNREACHABLE_MS_MAX;
-  for (;;) {
-    const response = await api.call(pathOf(ref)).catch(reasonOf);
-    if (typeof response !== "string" && response.ok)
-      return (await response.json()) as OperationInfo;
-    // A second request turns a permanent error, such as "not found", into the client's usual message.
-    if (typeof response !== "string" && response.status < 500) {
-      return (await api.json(pathOf(ref))) as OperationInfo;
-    }
-    if (performance.now() > deadlineMs) {
-      const reason = typeof response === "string" ? response : await response.text();
-      throw new ClusterError(
-        "unavailable",
-        `Cannot read the operation's progress: ${reason.trim()}. The operation continues; follow it with "shoal operation wait ${ref}"`,
-      );
-    }
-    await Bun.sleep(5 * POLL_MS);
-  }
+  const { body } = await readWithRetry(api, () => pathOf(ref), {
+    failure: (reason) =>
+      `Cannot read the operation's progress: ${reason}. The operation continues; follow it with "shoal operation wait ${ref}"`,
+  });
+  return body as OperationInfo;
 }
 
 function statusOf(operation: OperationInfo): string {

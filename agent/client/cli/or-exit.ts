@@ -1,4 +1,5 @@
 import { ClusterError } from "../../../core/errors.ts";
+import { EXIT_CODES } from "./exit-codes.ts";
 import { printError } from "./print.ts";
 import { endLiveProgress } from "./progress.ts";
 
@@ -9,7 +10,7 @@ export async function orExit(run: () => Promise<void>): Promise<void> {
   } catch (error) {
     if (!(error instanceof ClusterError)) throw error;
     printError(error.message);
-    process.exitCode = 1;
+    process.exitCode = EXIT_CODES.failed;
   } finally {
     endLiveProgress();
   }

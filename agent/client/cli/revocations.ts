@@ -3,12 +3,7 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import {
-  describeRevocation,
-  normalizeSerial,
-  type Revocation,
-  revokes,
-} from "../../../core/objects/revocation.ts";
+import { normalizeSerial, type Revocation, revokes } from "../../../core/objects/revocation.ts";
 import { callerOfCertificate, certificateIdentity } from "../../api/request/user-certificate.ts";
 import type {
   RevocationInfo,
@@ -16,6 +11,7 @@ import type {
   RevocationStatus,
   UnconfirmedNode,
 } from "../../api/routes/revocations.ts";
+import { describeRevocation } from "../../revocation/describe.ts";
 import type { ApiClient } from "../api-client.ts";
 import { type EndpointFlags, resolveEndpoint } from "../endpoint.ts";
 import { print, printError, printJson } from "./print.ts";

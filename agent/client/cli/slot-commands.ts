@@ -13,10 +13,11 @@ export function addSlotCommands(program: Command): void {
       "List the slots (numbered replicas) of a stateful service, with the node and IP addresses that each is pinned to",
     )
     .argument("<service>")
-    .action((service: string, _flags: unknown, command: Command) =>
+    .option("--json", "Print JSON")
+    .action((service: string, flags: { json?: boolean }, command: Command) =>
       runWithClient(command, "reads", async (api) => {
         const { listSlots } = await import("./slots.ts");
-        await listSlots(api, service);
+        await listSlots(api, service, flags);
       }),
     );
   withEndpoint(slots.command("move"))

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { SlotInfo } from "../../api/routes/slots.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { table } from "./table.ts";
 
 const POLL_MS = 250;
@@ -12,9 +12,14 @@ const pathOf = (service: string) => `/shoal/v1/services/${encodeURIComponent(ser
 const slotPath = (service: string, slot: string) =>
   `${pathOf(service)}/${encodeURIComponent(slot)}`;
 
-export async function listSlots(api: ApiClient, service: string): Promise<void> {
+export async function listSlots(
+  api: ApiClient,
+  service: string,
+  flags: { json?: boolean },
+): Promise<void> {
   const response = await api.request(pathOf(service));
   const slots = (await response.json()) as SlotInfo[];
+  if (flags.json) return printJson(slots);
   const rows = slots.map((slot) => [
     slot.Name,
     slot.Node?.Hostname ?? "",

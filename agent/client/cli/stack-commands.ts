@@ -3,6 +3,7 @@ import { type Command, Option } from "commander";
 import { takeTrailingArgument } from "./trailing-argument.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
 import type { RollbackFlags } from "./stack.ts";
+import { addStackLogsCommand } from "./stack-logs-command.ts";
 import type { FileFlags } from "./stack-files.ts";
 import type { PromoteFlags } from "./stack-promote.ts";
 import type { SubmitFlags } from "./stack-submit.ts";
@@ -132,6 +133,7 @@ export function addStackCommands(program: Command): void {
           await showStack(api, name, flags);
         }),
     );
+  addStackLogsCommand(stack);
   withEndpoint(stack.command("rm"))
     .description("Remove a stack with its services, networks, secrets and configs")
     .argument("<name>")

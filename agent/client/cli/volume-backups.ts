@@ -6,7 +6,7 @@ import type { RestoreResponse } from "../../api/routes/backups.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { table, timeText } from "./table.ts";
 
 export type VolumeBackupFlags = { slot?: string; force?: boolean; detach?: boolean };
@@ -40,10 +40,7 @@ export async function listVolumeSnapshots(
   const snapshots = (await (
     await api.request(`${pathOf(ref)}/snapshots${query}`)
   ).json()) as SnapshotInfo[];
-  if (flags.json) {
-    process.stdout.write(`${JSON.stringify(snapshots, undefined, 2)}\n`);
-    return;
-  }
+  if (flags.json) return printJson(snapshots);
   const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes }) => [
     shortId(ID),
     timeText(Time),

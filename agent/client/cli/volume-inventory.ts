@@ -6,7 +6,7 @@ import type { VolumeInfo, VolumeList } from "../../api/routes/volume-list.ts";
 import { plainLine } from "../../host/plain-text.ts";
 import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
-import { print } from "./print.ts";
+import { print, printJson } from "./print.ts";
 import { ago, table } from "./table.ts";
 
 export type ListFlags = { node?: string; orphans?: boolean; json?: boolean };
@@ -25,10 +25,7 @@ export async function listVolumes(
   if (flags.node !== undefined) query.set("node", flags.node);
   if (flags.orphans) query.set("orphans", "true");
   const list = (await api.json(`/shoal/v1/volumes?${query.toString()}`)) as VolumeList;
-  if (flags.json) {
-    process.stdout.write(`${JSON.stringify(list, undefined, 2)}\n`);
-    return;
-  }
+  if (flags.json) return printJson(list);
   const nodes = Map.groupBy(
     new Map(list.Volumes.map(({ Node }) => [Node.ID, Node])).values(),
     ({ Hostname }) => Hostname,

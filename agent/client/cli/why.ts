@@ -1,14 +1,27 @@
 /** `shoal why`: renders the response of GET /shoal/v1/why as text. */
+import { ClusterError } from "../../../core/errors.ts";
 import type { WhyReport } from "../../api/routes/why.ts";
 import type { ApiClient } from "../api-client.ts";
-import { print } from "./print.ts";
+import { EXIT_CODES } from "./exit-codes.ts";
+import { print, printJson } from "./print.ts";
 import { ago, table } from "./table.ts";
 
+export type WhyFlags = { json?: boolean; exitCode?: boolean };
+
 /** Prints the diagnosis of a service or task. @throws {ClusterError} if the request fails. */
-export async function printWhy(api: ApiClient, ref: string): Promise<void> {
+export async function printWhy(api: ApiClient, ref: string, flags: WhyFlags): Promise<void> {
   const response = await api.request(`/shoal/v1/why/${encodeURIComponent(ref)}`);
   const report = (await response.json()) as WhyReport;
-  print(renderWhy(report, Date.now()));
+  if (flags.json) printJson(report);
+  else print(renderWhy(report, Date.now()));
+  if (!flags.exitCode) return;
+  if (report.isHealthy === undefined) {
+    throw new ClusterError(
+      "failed-precondition",
+      `Cannot use --exit-code: the agent at ${api.name} is too old; upgrade it`,
+    );
+  }
+  if (!report.isHealthy) process.exitCode = EXIT_CODES.unhealthy;
 }
 
 /** Maximum number of task names to list; the others are only counted. */

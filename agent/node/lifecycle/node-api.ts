@@ -20,6 +20,7 @@ import type { CertificateStatus } from "../certificates/certificate.ts";
 import type { ManagerReport } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
 import type { EventLogEntry } from "../../event-log/entry.ts";
+import type { EventLog } from "../../event-log/event-log.ts";
 import type { LogDeps } from "../../logs/collect.ts";
 import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
 import type { Vault } from "../../sealing/vault.ts";
@@ -223,7 +224,9 @@ export type ApiDeps = {
    * Returns event log entries, oldest first.
    * @throws {ClusterError} with code `unavailable` if this node is a worker.
    */
-  readEventLog(span: { sinceMs: UnixMs; untilMs: UnixMs }): Promise<EventLogEntry[]>;
+  readEventLog: EventLog["read"];
+  /** Returns the event log's current position, or undefined on a worker. */
+  eventLogCursor(): string | undefined;
   /** Dependencies for collecting service logs (agent/logs). */
   logs: LogDeps;
   /**

@@ -117,7 +117,7 @@ export type ManagerServices = {
   clusterChanged(): void;
   statusChanged(status: RaftStatus): void;
   /** The event log. Absent in the simulator. */
-  eventLog?: Pick<EventLog, "read" | "write">;
+  eventLog?: Pick<EventLog, "read" | "write" | "cursor">;
   /**
    * The RPC handlers that this manager's own API calls directly when it is the leader. Absent in the test simulator.
    */

@@ -58,6 +58,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,operations/:id}",
     ],
   ],
+  ["look", "claim", ["GET /shoal/v1/stacks/:id/logs"]],
   ["look", "network", ["GET /networks/:id"]],
   ["look", "container", ["GET /containers/:id/{json,logs,top,stats}"]],
   [

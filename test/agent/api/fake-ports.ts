@@ -188,6 +188,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
             },
       ),
     writeEventLog: (entry) => void ports.noted.push(entry),
+    eventLogCursor: () => undefined,
     readEventLog: async () => [],
     onChanges: (handler) => {
       changeListeners.add(handler);

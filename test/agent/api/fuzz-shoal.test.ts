@@ -366,6 +366,10 @@ const hostile: (() => Call)[] = [
     method: "DELETE",
     path: `/shoal/v1/revocations?${pick(["user", "serial"])}=${oddName()}`,
   }),
+  () => ({
+    method: "GET",
+    path: `/shoal/v1/stacks/${pick([`x${oddName()}/logs`, `shop/logs?${pick(["service", "since", "tail"])}=x${oddName()}x`])}`,
+  }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),

@@ -247,3 +247,28 @@ test("reports an encrypted network with tasks on both sides of a NAT", () => {
   expect(notesOf(secret, at("n1", "192.0.2.2"), shop)).toEqual([]);
   expect(notesOf(open, at("n1", ""), shop)).toEqual([]);
 });
+
+test("a service is healthy if its tasks run and none has failed recently", () => {
+  const pair = aService("pair", { replicas: 2 });
+  const runs = (slot: number) => aTask(pair, { id: `runs${slot}`, slot, nodeId: "n1" });
+  const crashed = (agoMs: number) =>
+    aTask(pair, {
+      id: "crashed",
+      slot: 2,
+      nodeId: "n1",
+      desiredState: "shutdown",
+      state: "failed",
+      atMs: START_MS - agoMs,
+    });
+  const isHealthy = (ref: string, ...own: Task[]) =>
+    whyReport(aState({ nodes, services: [pair], tasks: own }).view, ref, START_MS).isHealthy;
+  expect(isHealthy("pair", runs(1))).toBe(false);
+  expect(isHealthy("pair", runs(1), runs(2), crashed(60_000))).toBe(true);
+  const crashing = [runs(1), runs(2), crashed(5_000)];
+  expect(["pair", "pair.1", "pair.2"].map((ref) => isHealthy(ref, ...crashing))).toEqual([
+    false,
+    true,
+    false,
+  ]);
+  expect(report("none").isHealthy).toBe(true);
+});
