@@ -170,8 +170,8 @@ function kindOf(
   const placeholder = (
     isOption ? /[<[](\w+)/.exec(target.flags) : /^(\w+)/.exec(target.name())
   )?.[1];
-  if (placeholder === "name" && (isOption ? target.long === "--project-name" : isInStack))
-    return "stack";
+  const isStack = isOption ? ["--stack", "--project-name"].includes(target.long ?? "") : isInStack;
+  if (placeholder === "name" && isStack) return "stack";
   if (placeholder === "file" || placeholder === "path") return "files";
   if (placeholder === "dir") return "directories";
   if (placeholder === "host") return "node";
