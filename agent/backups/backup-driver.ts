@@ -29,7 +29,7 @@ import {
   type DriverDeps,
   refusal,
   repositoryLock,
-  requireNode,
+  requireBackupNode,
   requireService,
   resultsText,
   runStep,
@@ -248,7 +248,7 @@ async function waitForOtherSlots(run: Run, slot: BackupSlot, name: string): Prom
 }
 
 function requireUsable(view: ClusterView, slot: BackupSlot): void {
-  requireNode(view, slot.nodeId);
+  requireBackupNode(view, slot.nodeId);
   const stale = copiesOf(slot).find((copy) => view.volume(volumeId(copy))?.stale);
   if (stale) throw refusal(`volume ${stale.name} is stale or incomplete: see "shoal volume ls"`);
 }

@@ -10,6 +10,8 @@ import type {
   JobResult,
   JobVolume,
 } from "../../net/rpc/backup-schemas.ts";
+import { createEngine } from "../engine/client.ts";
+import { requireUnmounted } from "../engine/volume-users.ts";
 import { plainLine } from "../host/plain-text.ts";
 import { checkShape } from "../host/shape.ts";
 import { checkVolumeOwner } from "../reconciler/volume-owner.ts";
@@ -26,7 +28,6 @@ const FIRST_ENTRY = `find "$@" -mindepth 1 -maxdepth 1 | head -n 1`;
 const EMPTY = `find "$@" -mindepth 1 -maxdepth 1 -exec rm -rf {} +`;
 
 const volumeInfo = z.object({ Labels: z.record(z.string(), z.string()).nullish() });
-const containerList = z.array(z.object({ Names: z.array(z.string()) }));
 
 export type JobContext = {
   socketPath: string;
@@ -118,15 +119,9 @@ async function requireUnused(
   { socketPath, containerName }: ResticOptions,
   volumes: readonly JobVolume[],
 ): Promise<void> {
-  for (const { name } of volumes) {
-    const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
-    const list = await callEngine(socketPath, "GET", `/containers/json?filters=${filters}`);
-    const user = checkShape(list, containerList)
-      .map(({ Names }) => Names[0]?.slice(1))
-      .find((other) => other !== containerName);
-    if (user === undefined) continue;
-    throw new ClusterError("in-use", `container ${user} is using volume ${name}: stop it first`);
-  }
+  const engine = createEngine(socketPath);
+  for (const { name } of volumes)
+    await requireUnmounted(engine, name, { allowsTasks: false, except: containerName });
 }
 
 function feedDump(

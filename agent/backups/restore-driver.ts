@@ -5,12 +5,12 @@ import { volumeLock } from "../../core/objects/operation.ts";
 import { isStateful, moveSlot } from "../../core/objects/stateful.ts";
 import { volumeId } from "../../core/objects/volume.ts";
 import type { StoreAction } from "../../core/store/action.ts";
+import { hostnameOf } from "../../core/scheduler/home.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { replicasWithData } from "../../core/backups/slots.ts";
 import { handOver, putVolume } from "../../core/volumes/hand-over.ts";
 import type { BackupJob, JobVolume } from "../../net/rpc/backup-schemas.ts";
 import type { OperationRun } from "../operations/runner.ts";
-import { nodeName } from "../specs/request/lookup.ts";
 import { newJobVolume, slotJobVolumes } from "./job-volumes.ts";
 import { DUMP_SOURCE, dumpFileName, replicaSeries, shortId } from "./snapshot-tags.ts";
 import {
@@ -19,7 +19,7 @@ import {
   type DriverDeps,
   refusal,
   repositoryLock,
-  requireNode,
+  requireBackupNode,
   requireService,
   resultsText,
   runStep,
@@ -77,7 +77,7 @@ function stopMessage(run: Run, serviceName: string): string {
 function requirePlanHolds(view: ClusterView, { operation: { details } }: Run): void {
   const replicas = replicasWithData(view, requireService(view, details.serviceId));
   for (const { key, nodeId, sourceId } of details.pending) {
-    requireNode(view, nodeId);
+    requireBackupNode(view, nodeId);
     const now = replicas.find((replica) => replica.key === key)?.nodeId;
     if (details.newVolume !== undefined || [sourceId, nodeId, undefined].includes(now)) continue;
     throw refusal(`slot ${key} has moved to another node: start the restore again`);
@@ -89,11 +89,6 @@ function jobVolumes(view: ClusterView, details: RestoreDetails, slot: RestoreSlo
   const { newVolume } = details;
   if (newVolume === undefined) return slotJobVolumes(service, slot, view.node(slot.nodeId));
   return [newJobVolume(service, newVolume, slot.content ?? DUMP_SOURCE)];
-}
-
-function hostnameOf(view: ClusterView, nodeId: string): string {
-  const node = view.node(nodeId);
-  return node ? nodeName(node) : nodeId;
 }
 
 async function prepareSlot(deps: DriverDeps, run: Run, slot: RestoreSlot): Promise<void> {

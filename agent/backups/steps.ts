@@ -55,7 +55,7 @@ export function nodeProblem(node: NodeObject | undefined): string | undefined {
 }
 
 /** @throws {ClusterError} if the node cannot run a restic job. */
-export function requireNode(view: ClusterView, nodeId: NodeId): NodeObject {
+export function requireBackupNode(view: ClusterView, nodeId: NodeId): NodeObject {
   const node = view.node(nodeId);
   const problem = nodeProblem(node);
   if (!node || problem !== undefined) throw refusal(problem ?? "");

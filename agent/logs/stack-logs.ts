@@ -1,5 +1,6 @@
 /** Collects the logs of a stack's services in one request, as records that name their task and node. */
 import { shownSlot } from "../../core/objects/task.ts";
+import { hostnameOf } from "../../core/scheduler/home.ts";
 import { createRecent } from "../host/recent.ts";
 import { collectLogs, type LogCollection, type LogDeps, type LogRequest } from "./collect.ts";
 import { recordTime, TIME_LENGTH } from "./record.ts";
@@ -46,16 +47,12 @@ export async function collectStackLogs(deps: LogDeps, request: LogRequest): Prom
 export function createStackLogRenderer(deps: LogDeps): (items: readonly LogItem[]) => Uint8Array {
   // The names are remembered because a task's last lines can arrive after its removal.
   const known = createRecent<TaskNames>(NAMES_MAX);
-  const hostnameOf = (nodeId: string) =>
-    deps.readLocal((view) => view.node(nodeId)?.description?.Hostname) ?? nodeId;
+  const hostOf = (nodeId: string) => deps.readLocal((view) => hostnameOf(view, nodeId));
   const lookUp = ({ taskId, serviceId, nodeId }: LogTaskRef): TaskNames => {
     const [task, service] = deps.readLocal(
       (view) => [view.task(taskId), view.service(serviceId)] as const,
     );
-    const [Service, Node] = [
-      task?.serviceName ?? service?.spec.Name ?? serviceId,
-      hostnameOf(nodeId),
-    ];
+    const [Service, Node] = [task?.serviceName ?? service?.spec.Name ?? serviceId, hostOf(nodeId)];
     const names = {
       Service,
       Task: `${Service}.${task ? (shownSlot(task) ?? Node) : taskId}`,
@@ -67,7 +64,7 @@ export function createStackLogRenderer(deps: LogDeps): (items: readonly LogItem[
   };
   const recordOf = (item: LogItem): StackLogRecord => {
     if (item.type === "notice") {
-      const reasons = item.reasons.join(", ").replaceAll(/(?<=\bnode )\w+/g, hostnameOf);
+      const reasons = item.reasons.join(", ").replaceAll(/(?<=\bnode )\w+/g, hostOf);
       const text = `Some logs are missing: ${reasons}`;
       return item.isLast ? { Error: text } : { Warning: text };
     }

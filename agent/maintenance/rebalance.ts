@@ -15,7 +15,7 @@ import { failedFilter, requirementsOf } from "../../core/placement/filters.ts";
 import { occupy } from "../../core/placement/node-info.ts";
 import { mayStillRun, shouldRun, stopWaitMs } from "../../core/placement/slot.ts";
 import type { Random } from "../../core/random.ts";
-import { nameOf } from "../../core/scheduler/home.ts";
+import { hostnameOf } from "../../core/scheduler/home.ts";
 import { observeCapacity } from "../../core/scheduler/reserved-capacity.ts";
 import { hypotheticalTask } from "../../core/scheduler/why.ts";
 import type { Draft, StoreAction } from "../../core/store/action.ts";
@@ -109,7 +109,9 @@ function startBatch(
     }
   }
   if (started.length === 0) return {};
-  const names = started.map((task) => `${task.serviceName}.${task.slot} to ${hostOf(view, task)}`);
+  const names = started.map(
+    (task) => `${task.serviceName}.${task.slot} to ${hostnameOf(view, task.nodeId)}`,
+  );
   return {
     details: {
       ...details,
@@ -118,11 +120,6 @@ function startBatch(
     message: `Moving ${names.join(", ")} (${details.movedCount} of ${details.movedCount + queue.length} done)`,
     actions: started.map((object) => ({ type: "create", table: "task", object })),
   };
-}
-
-function hostOf(view: ClusterView, { nodeId = "" }: Pick<Task, "nodeId">): string {
-  const node = view.node(nodeId);
-  return node ? nameOf(node) : nodeId;
 }
 
 /** Waits until every move of the batch has succeeded or failed, and stops the replacements that failed. */
@@ -143,7 +140,7 @@ async function finishBatch(run: Run, deps: RebalanceDeps): Promise<void> {
           const { task, reason } = result;
           actions.push(stop(task));
           if (next.failures.some(({ serviceId }) => serviceId === task.serviceId)) continue;
-          const message = `${task.serviceName}.${task.slot} did not start on ${hostOf(view, task)}: ${reason}`;
+          const message = `${task.serviceName}.${task.slot} did not start on ${hostnameOf(view, task.nodeId)}: ${reason}`;
           next.failures.push({ serviceId: task.serviceId, message });
         }
       }

@@ -2,7 +2,7 @@
 import type { Socket } from "node:net";
 import { ClusterError } from "../../core/errors.ts";
 import type { NodeId } from "../../core/ids.ts";
-import { nameOf } from "../../core/scheduler/home.ts";
+import { hostnameOf } from "../../core/scheduler/home.ts";
 import { createEngine } from "../engine/client.ts";
 import { openRegistryAuth } from "../sealing/vault.ts";
 import type { MoveRun } from "../volume-move/attempts.ts";
@@ -45,10 +45,7 @@ export function runMove(host: NodeHost, member: Member, run: MoveRun): Promise<v
     term: run.operation.term ?? 0,
     handlerOf: (nodeId) =>
       nodeId === member.identity.nodeId ? localHandler(host, member) : remoteHandler(nodeId),
-    hostnameOf: (nodeId) => {
-      const node = run.read((view) => view.node(nodeId));
-      return node ? nameOf(node) : nodeId;
-    },
+    hostnameOf: (nodeId) => run.read((view) => hostnameOf(view, nodeId)),
     openAuth: (stored) => openRegistryAuth(host.vault, stored),
   });
   return driveMove(run, { nodes, nowMs: host.clock.nowMs });

@@ -10,7 +10,7 @@ import { describeVolumes, usersProblem } from "../../core/operations/move-reques
 import { usersOfVolumes } from "../../core/operations/move-users.ts";
 import { unavailabilityWait } from "../../core/placement/availability.ts";
 import { stopWaitMs } from "../../core/placement/slot.ts";
-import { nameOf } from "../../core/scheduler/home.ts";
+import { hostnameOf } from "../../core/scheduler/home.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { handOver, putVolume } from "../../core/volumes/hand-over.ts";
@@ -98,7 +98,7 @@ async function copyWhileRunning(move: Move): Promise<Cutover> {
   await run.commit((view, { details, fenced }) => {
     requireUsersCanFollow(view, details, nowMs());
     return {
-      message: `Stopping the tasks on ${hostIn(view, sourceId)}`,
+      message: `Stopping the tasks on ${hostnameOf(view, sourceId)}`,
       details: { ...details, cutover },
       fenced: [...fenced, ...volumes.map((name) => ({ nodeId: sourceId, name }))],
     };
@@ -251,13 +251,8 @@ function assignedTaskIds(view: ClusterView, { sourceId, volumes }: MoveDetails):
     .map(({ id }) => id);
 }
 
-function hostIn(view: ClusterView, nodeId: NodeId): string {
-  const node = view.node(nodeId);
-  return node ? nameOf(node) : nodeId;
-}
-
 function hostOf(run: MoveRun, nodeId: NodeId): string {
-  return run.read((view) => hostIn(view, nodeId));
+  return run.read((view) => hostnameOf(view, nodeId));
 }
 
 function removeCommands(volumes: readonly string[], hostname: string): string {

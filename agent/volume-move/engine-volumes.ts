@@ -7,7 +7,6 @@ import type { Labels } from "../../core/objects/object-meta.ts";
 import type { Engine } from "../engine/client.ts";
 import { checkShape } from "../host/shape.ts";
 
-const TASK_LABEL = "com.docker.swarm.task.id";
 const textMap = z.record(z.string(), z.string()).nullish();
 const volumeSchema = z.object({
   Driver: z.string(),
@@ -15,7 +14,6 @@ const volumeSchema = z.object({
   Labels: textMap,
   Options: textMap,
 });
-const containersSchema = z.array(z.object({ Names: z.array(z.string()), Labels: textMap }));
 
 export type EngineVolume = { dir: string; labels: Labels };
 
@@ -42,32 +40,6 @@ export async function createVolume(engine: Engine, name: string, labels: Labels)
     body: JSON.stringify({ Name: name, Driver: "local", Labels: labels }),
   });
   await requireSuccess(response, `create volume ${name}`);
-}
-
-/**
- * Throws if a running, paused or restarting container mounts the volume. A task's container causes an error that is
- * retried, because the fence stops it.
- */
-export async function requireUnmounted(
-  engine: Engine,
-  name: string,
-  { allowsTasks }: { allowsTasks: boolean },
-): Promise<void> {
-  const filters = encodeURIComponent(JSON.stringify({ volume: [name] }));
-  const list = await engine.getJson(`/containers/json?filters=${filters}`);
-  const containers = checkShape(list, containersSchema).map(({ Names, Labels }) => ({
-    name: Names[0]?.slice(1),
-    isTask: Labels?.[TASK_LABEL] !== undefined,
-  }));
-  if (containers.some(({ isTask }) => !isTask)) {
-    // Only administrators may see standalone containers, so the message does not name it.
-    throw new ClusterError(
-      "failed-precondition",
-      `a standalone container uses volume ${name}: find it with "docker ps --filter volume=${name}" on that node, and stop it`,
-    );
-  }
-  const [task] = allowsTasks ? [] : containers;
-  if (task) throw new ClusterError("busy", `task ${task.name} still uses volume ${name}`);
 }
 
 /** Returns the free space for a volume, and the engine's `userns-remap` range. */

@@ -3,6 +3,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import { mayServe, type NodeObject } from "../objects/node.ts";
 import type { Task } from "../objects/task.ts";
 import type { Filter } from "../placement/filters.ts";
+import type { ClusterView } from "../store/view.ts";
 
 /**
  * Returns a message that explains why a stateful task is pending and what to do. `failed` is the scheduler filter that
@@ -31,6 +32,12 @@ export function explainStoppedSlot({ serviceName, slot }: Task): string {
 /** Returns the node's name for the scheduler's messages. */
 export function nameOf(node: NodeObject): string {
   return node.description?.Hostname || node.id;
+}
+
+/** Returns the name of the node with this ID, or the ID if the node has been removed. */
+export function hostnameOf(view: Pick<ClusterView, "node">, nodeId = ""): string {
+  const node = view.node(nodeId);
+  return node ? nameOf(node) : nodeId;
 }
 
 /** Returns the command that moves a slot to another node. */

@@ -19,7 +19,7 @@ import type { Snapshot } from "../../../net/rpc/backup-schemas.ts";
 import { serviceAccess } from "../../backups/access.ts";
 import { planRestore, restoreOperation } from "../../backups/restore-plan.ts";
 import { serviceTags, tagValue, tagValues } from "../../backups/snapshot-tags.ts";
-import { nodeProblem, refusal, requireNode } from "../../backups/steps.ts";
+import { nodeProblem, refusal, requireBackupNode } from "../../backups/steps.ts";
 import { isAtLeast, roleDeniedMessage, scopeDeniedMessage } from "../../specs/access.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { findNode } from "../../specs/request/lookup.ts";
@@ -270,7 +270,7 @@ async function readSubject(
 ): Promise<Subject & { node: NodeObject | undefined; snapshots: Snapshot[] }> {
   const { subject, node, nodes, access } = await deps.read((view) => {
     const subject = findSubject(view, ref);
-    const node = nodeRef ? requireNode(view, findNode(view, nodeRef).id) : undefined;
+    const node = nodeRef ? requireBackupNode(view, findNode(view, nodeRef).id) : undefined;
     const access = serviceAccess(view, deps.vault, subject.service, subject.policy);
     return { subject, node, nodes: node ? [node] : readersOf(view, subject), access };
   });

@@ -10,7 +10,7 @@ import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { clusterAccess, repositoryEnv, sealClusterKeys } from "../../backups/access.ts";
 import { clusterTags } from "../../backups/cluster-state.ts";
-import { refusal, requireNode } from "../../backups/steps.ts";
+import { refusal, requireBackupNode } from "../../backups/steps.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { startOperation } from "./backups.ts";
@@ -173,7 +173,7 @@ export const CLUSTER_BACKUP_ROUTES = [
       const { id, backup } = await deps.read(requireEnabled);
       // The leader writes the snapshots, and the repository's password must not reach a worker.
       const { leaderId = "" } = await deps.clusterStatus();
-      const leader = await deps.read((view) => requireNode(view, leaderId));
+      const leader = await deps.read((view) => requireBackupNode(view, leaderId));
       const snapshots = await readSnapshots(
         deps,
         [leader],

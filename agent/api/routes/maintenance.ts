@@ -5,7 +5,7 @@ import { newId } from "../../../core/ids.ts";
 import { MAINTENANCE_LOCK, type MaintenanceDetails } from "../../../core/objects/maintenance.ts";
 import type { Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
-import { nameOf } from "../../../core/scheduler/home.ts";
+import { hostnameOf, nameOf } from "../../../core/scheduler/home.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { scopeDeniedMessage } from "../../specs/access.ts";
@@ -151,7 +151,7 @@ async function retirementPlan({ deps }: ApiContext, ref: string): Promise<Retire
       Moves: moves.map(({ slots, volumes, targetId }) => ({
         Slots: slotNames(slots),
         Volumes: volumes,
-        To: hostOf(view, targetId),
+        To: hostnameOf(view, targetId),
       })),
       DrainedTasks: drainedCount,
       LeftBehind: leftBehind,
@@ -180,8 +180,8 @@ async function rebalancePlan({ deps }: ApiContext, refs: readonly string[]) {
     const plan: RebalanceResponse = {
       Moves: moves.map(({ task, targetId }) => ({
         Task: `${task.serviceName}.${task.slot}`,
-        From: hostOf(view, task.nodeId),
-        To: hostOf(view, targetId),
+        From: hostnameOf(view, task.nodeId),
+        To: hostnameOf(view, targetId),
       })),
       Skipped: skipped.map(({ service, reason }) => ({
         Service: service.spec.Name,
@@ -239,9 +239,4 @@ async function start(context: ApiContext, fields: NewOperation): Promise<string>
   };
   await propose(context, [{ type: "create", table: "operation", object }]);
   return id;
-}
-
-function hostOf(view: ClusterView, nodeId = ""): string {
-  const node = view.node(nodeId);
-  return node ? nameOf(node) : nodeId;
 }
