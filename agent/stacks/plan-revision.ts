@@ -20,9 +20,14 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   );
   const supervision = supervisionOf(view, draft.deployment.supervision);
   const current = stack?.revisions.at(-1);
+  // An image that was not resolved is recorded only if the service already had it.
+  const imagesOf = (pinned: Record<string, string> = {}) =>
+    model.services.map(
+      ({ Name, TaskTemplate }) => pinned[Name] ?? TaskTemplate.ContainerSpec.Image,
+    );
   const isSame =
-    JSON.stringify([current?.files, current?.model, current?.images]) ===
-    JSON.stringify([files, model, images]);
+    JSON.stringify([current?.files, current?.model, imagesOf(current?.images)]) ===
+    JSON.stringify([files, model, imagesOf(images)]);
   if (stack && current && isSame) {
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;
