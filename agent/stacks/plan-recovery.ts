@@ -68,6 +68,7 @@ export function planServiceWithRecovery(
     draft.actions[actionCount] = updateAction(view, before, forced, {
       version: before.specVersion,
       nowMs: draft.tools.nowMs,
+      canaryTasks: after.canary?.tasks ?? "all",
     });
     change.action = "update";
     change.effect = "runs again, because it has failed";

@@ -62,7 +62,8 @@ export function isCanarySlot(stable: Service, { tasks }: Slot): boolean {
 }
 
 /**
- * Chooses the canaries among `slots`, and sets `stable` on all others.
+ * Chooses the canaries among `slots`, and sets `stable` on all others. Returns the number of canaries that are still
+ * missing, which the caller may create in new slots.
  * @param absent the slots of a global service on nodes that are down or paused. Their canaries count, because they may
  * still be running.
  */
@@ -71,13 +72,16 @@ export function markStableSlots(
   service: Service,
   slots: readonly Slot[],
   absent: readonly Slot[] = [],
-): void {
+): number {
   const stable = stableServiceOf(service);
-  if (!stable || !service.canary) return;
+  if (!stable || !service.canary) return 0;
+  // A canary that has failed must not spread.
+  const mayGrow = service.updateStatus?.state === "updating";
   const isLiveCanary = (slot: Slot) => isCanarySlot(stable, slot) && slot.tasks.some(shouldRun);
   const isCandidate = ({ tasks }: Slot) =>
-    service.updateStatus?.state === "updating" &&
-    tasks.some((task) => shouldRun(task) && isTaskDirty(view, service, task));
+    mayGrow &&
+    (tasks.length === 0 ||
+      tasks.some((task) => shouldRun(task) && isTaskDirty(view, service, task)));
   const others = slots.filter((slot) => !isLiveCanary(slot));
   const free =
     service.canary.tasks - (slots.length - others.length) - absent.filter(isLiveCanary).length;
@@ -89,4 +93,5 @@ export function markStableSlots(
     ].slice(0, Math.max(0, free)),
   );
   for (const slot of others) if (!chosen.has(slot)) slot.stable = stable;
+  return mayGrow ? Math.max(0, free - chosen.size) : 0;
 }

@@ -71,7 +71,7 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
     }
     kept.sort((a, b) => a.number - b.number);
   }
-  markStableSlots(draft.view, service, kept);
+  const missingCanaries = markStableSlots(draft.view, service, kept);
   const touched = new Set<string>();
   const isLimited = maxUnavailableOf(service.spec.Labels) !== undefined;
   const restless =
@@ -88,7 +88,7 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
   const isUpdating = isUpdateActive(service);
   planUpdate(draft, service, isUpdating ? kept : restless, { touched, moves });
   for (const slot of restless) releaseHeldTasks(draft, slot);
-  fill(draft, service, slots, replicas);
+  fill(draft, service, slots, { replicas, missingCanaries });
   planConvergence(draft, service, kept);
   pruneSlotRecords(draft, service);
 }
@@ -113,7 +113,14 @@ function isQuiet(
 }
 
 /** Creates tasks in the lowest free slots. A free slot may still have tasks that are being removed. */
-function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replicas: number): void {
+function fill(
+  draft: PlanDraft,
+  service: Service,
+  slots: readonly Slot[],
+  { replicas, missingCanaries }: { replicas: number; missingCanaries: number },
+): void {
+  const stable = stableServiceOf(service) ?? service;
+  let createdCount = 0;
   const byNumber = new Map(slots.map((slot) => [slot.number, slot]));
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
   const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
@@ -137,7 +144,8 @@ function fill(draft: PlanDraft, service: Service, slots: readonly Slot[], replic
     // before, unless a user pinned it in advance.
     const record = service.slots?.[number];
     if (isHeld && (record === undefined || record.isNew)) continue;
-    createTask(draft, { service: stableServiceOf(service) ?? service, slot });
+    createTask(draft, { service: createdCount < missingCanaries ? service : stable, slot });
+    createdCount += 1;
     isHeld ||= isInTurn;
   }
 }

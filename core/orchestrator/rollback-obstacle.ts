@@ -3,7 +3,7 @@
  * removed, and another service may have taken one of its ports.
  */
 import { rollbackSpecOf, type Service, type ServiceSpec } from "../objects/service.ts";
-import { hasSameTasks } from "../placement/task-dirty.ts";
+import { isSameVersion } from "../placement/task-dirty.ts";
 import { claimsOf, referencesOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
 
@@ -12,7 +12,7 @@ export function automaticRollbackObstacle(view: ClusterView, service: Service): 
   if (service.lastConverged === "none") return "no earlier version has converged";
   const spec = rollbackSpecOf(service);
   if (!spec) return undefined;
-  if (service.lastConverged && hasSameTasks(spec, service.spec)) {
+  if (service.lastConverged && isSameVersion(spec, service.spec)) {
     return "this is the last version that converged";
   }
   return rollbackObstacle(view, service, spec);

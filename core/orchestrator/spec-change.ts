@@ -15,7 +15,7 @@ import {
   type ServiceSpec,
   type UpdateStatus,
 } from "../objects/service.ts";
-import { hasSameTasks, isSameSpec } from "../placement/task-dirty.ts";
+import { hasSameTasks, isSameSpec, isSameVersion } from "../placement/task-dirty.ts";
 import { clusterLevel, DEPLOYMENTS_LEVEL } from "../store/levels.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isAboutToConverge } from "./convergence.ts";
@@ -46,8 +46,11 @@ export function specChange(
   const target = isSameTasks ? withChanges(service, spec) : rollbackTargetOf(view, service);
   const tasks = canaryTasks ?? service.canary?.tasks;
   const isCanary =
-    typeof tasks === "number" && typeof target === "object" && !hasSameTasks(target.spec, spec);
-  const continued = isSameTasks ? continuedStatus(service, spec) : undefined;
+    typeof tasks === "number" && typeof target === "object" && !isSameVersion(target.spec, spec);
+  // A canary is a forward update, so it cannot continue a manual rollback.
+  const isRollback = service.updateStatus?.state.startsWith("rollback") ?? false;
+  const continued =
+    isSameTasks && !(isCanary && isRollback) ? continuedStatus(service, spec) : undefined;
   const isStillWaiting = continued && isUpdateActive(service) && tasks === service.canary?.tasks;
   const next: { [F in Field]: Service[F] | undefined } = {
     // Do not store the same spec twice.

@@ -40,13 +40,19 @@ export function isOutdated(service: Service, task: Task): boolean {
 
 /** Reports whether changing a service's spec from `a` to `b` leaves its tasks as they are, as scaling does. */
 export function hasSameTasks(a: ServiceSpec, b: ServiceSpec): boolean {
+  const authOf = ({ TaskTemplate }: ServiceSpec) => TaskTemplate.ContainerSpec.PullOptions;
+  return isSameVersion(a, b) && isSameSpec(authOf(a), authOf(b));
+}
+
+/** Like `hasSameTasks`, but ignores the registry credentials, which are encrypted separately in each stored spec. */
+export function isSameVersion(a: ServiceSpec, b: ServiceSpec): boolean {
   return isSameTemplate(a.TaskTemplate, b.TaskTemplate) && hasSamePorts(a, b);
 }
 
-/** Compares task templates, ignoring the defaults that clients write back. */
+/** Compares task templates, ignoring registry credentials and the defaults that clients write back. */
 export function isSameTemplate(a: TaskSpec, b: TaskSpec): boolean {
   return (
-    isSameSpec(comparable(a, false), comparable(b, false)) && isSameSpec(a.Placement, b.Placement)
+    isSameSpec(comparable(a, true), comparable(b, true)) && isSameSpec(a.Placement, b.Placement)
   );
 }
 

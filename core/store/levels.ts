@@ -9,7 +9,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
- * | 3 | unreleased | Attachment updates, standby tasks, volumes, operations, images; engine outages and `hasExited` |
+ * | 3 | unreleased | Attachment updates, standby tasks, volumes, operations, images, canaries; engine outages and `hasExited` |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -48,7 +48,7 @@ export const NOISE_TUNNEL_LEVEL = 3;
 export const STANDBY_TASKS_LEVEL = 3;
 /** From this feature level on, the store has volumes and operations, and nodes report and transfer volumes. */
 export const VOLUMES_LEVEL = 3;
-/** From this feature level on, the leader supervises stack deployments, and nodes store and share images. */
+/** From this feature level on, the leader supervises deployments and canaries, and nodes store and share images. */
 export const DEPLOYMENTS_LEVEL = 3;
 /** From this feature level on, the leader sends the list of revoked API certificates to the nodes. */
 export const REVOCATION_LEVEL = 3;

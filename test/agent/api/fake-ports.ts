@@ -78,6 +78,8 @@ export type FakePorts = ApiDeps & {
   externalCaFailure?: string;
   /** If set, every read and proposal fails with this error. */
   failure?: ClusterError;
+  /** Applies a planner's actions at the given time, and returns the number of rejected actions. */
+  applyEach(actions: StoreAction[], atMs: number): number;
   /** Stores an object unchanged at the next index. */
   put(table: "node", object: NodeObject): void;
   put(table: "network", object: Network): void;
@@ -171,6 +173,13 @@ export function createFakePorts(engineSocket: string): FakePorts {
         throw fromErrorBody({ code: outcome.code, message: outcome.message });
       }
       return { index };
+    },
+    applyEach: (actions, atMs) => {
+      index += 1;
+      nowMs = atMs;
+      rows.setIndex(index);
+      const { outcome } = apply(rows, { id: newId(random), atMs, mode: "each", actions }, index);
+      return outcome.type === "applied" ? outcome.droppedCount : actions.length;
     },
     clusterStatus: async () => ports.raft,
     managers: async () =>

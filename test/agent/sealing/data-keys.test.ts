@@ -24,7 +24,7 @@ import {
   type Vault,
 } from "../../../agent/sealing/vault.ts";
 import { ClusterError } from "../../../core/errors.ts";
-import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { rollbackSpecOf, type ServiceSpec } from "../../../core/objects/service.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
 import {
@@ -230,7 +230,8 @@ test("re-encryption replaces no task and keeps the spec version", () => {
     return { ...service.spec, TaskTemplate };
   };
   const spec = withAuth("auth");
-  apply([create("service", { ...service, spec, previousSpec: withAuth("before") })]);
+  const lastConverged = { specVersion: 1, spec: withAuth("converged") };
+  apply([create("service", { ...service, spec, previousSpec: withAuth("before"), lastConverged })]);
   const { specVersion } = rows.service("svc")!;
   apply([create("task", taskDraft("t1", "svc", { spec: spec.TaskTemplate, specVersion }))]);
   const sealedBefore = JSON.stringify([rows.service("svc"), rows.task("t1")]);
@@ -248,6 +249,7 @@ test("re-encryption replaces no task and keeps the spec version", () => {
   const authOf = (of: ServiceSpec | undefined) =>
     openRegistryAuth(vault, of!.TaskTemplate.ContainerSpec.PullOptions!.RegistryAuth);
   expect([authOf(after.spec), authOf(after.previousSpec)]).toEqual(["auth", "before"]);
+  expect(authOf(rollbackSpecOf(after))).toBe("converged");
   const task = rows.task("t1")!;
   expect(openRegistryAuth(vault, task.spec.ContainerSpec.PullOptions!.RegistryAuth)).toBe("auth");
   expect(JSON.stringify([after, task])).not.toContain(vault.keys()[0]!.id);

@@ -104,6 +104,10 @@ test("removes each object of a removed stack once it is unused, and proposes not
   set({ previousSpec });
   expect(removed()).toEqual([]);
   set({ updateStatus: { state: "completed", startedAtMs: AT_MS, message: "" } });
+  // So would a later update, as long as the current spec has not converged.
+  set({ lastConverged: { specVersion: 1, spec: previousSpec } });
+  expect(removed()).toEqual([]);
+  set({ lastConverged: "none" });
   applyOrThrow(rows, ...plan());
   applyOrThrow(rows, {
     type: "update",

@@ -168,6 +168,35 @@ test("a deployer cannot gain host access", async () => {
   expect(bridge.status).toBe(403);
 });
 
+test("a deployer cannot regain host access through an automatic rollback", async () => {
+  const Mounts = [{ Type: "bind", Source: "/etc", Target: "/e" }];
+  await apiOf("alice").call(
+    "/services/create",
+    post(serviceSpec({ Name: "bound", container: { Mounts } })),
+  );
+  const removed = await change(
+    "alice",
+    "bound",
+    (spec) => delete spec.TaskTemplate.ContainerSpec.Mounts,
+  );
+  expect(removed).toBe("200 ");
+  const { id, version: ifVersion } =
+    cluster.ports.rows.serviceByName("bound") ?? expect.unreachable();
+  const updateStatus = { state: "paused", startedAtMs: 0, message: "" } as const;
+  await cluster.ports.propose([
+    { type: "update", table: "service", id, ifVersion, set: { updateStatus } },
+  ]);
+  const breakIt = (FailureAction: string) =>
+    change("dave", "bound", (spec) => {
+      spec.TaskTemplate.ContainerSpec.Image = `missing:${FailureAction}`;
+      Object.assign(spec, { UpdateConfig: { FailureAction } });
+    });
+  expect(await breakIt("rollback")).toMatch(
+    /^403 .*fall back to an earlier version.*mount of \/etc/,
+  );
+  expect(await breakIt("pause")).toBe("200 ");
+});
+
 test("a stack-scoped user can change and use only the objects of their stacks", async () => {
   const erin = apiOf("erin");
   expect(await erin.json("/shoal/v1/access")).toEqual({
