@@ -8,6 +8,7 @@ import api from "../../manual/api.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import builds from "../../manual/builds.md" with { type: "text" };
+import canary from "../../manual/canary.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
@@ -45,6 +46,7 @@ export const PAGES: Record<Topic, string> = {
   services,
   stacks,
   builds,
+  canary,
   stateful,
   volumes,
   jobs,

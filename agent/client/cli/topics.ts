@@ -8,6 +8,7 @@ export const TOPICS = [
   "services",
   "stacks",
   "builds",
+  "canary",
   "stateful",
   "volumes",
   "backups",
