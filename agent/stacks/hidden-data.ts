@@ -7,16 +7,23 @@ import type { Labels } from "../../core/objects/object-meta.ts";
 import type { ServiceSpec } from "../../core/objects/service.ts";
 import { PROJECT_PATH_LABEL } from "../../core/objects/stack.ts";
 
-type Mount = { Source?: string; Target?: string; VolumeOptions?: { Labels?: Labels } };
+type Mount = {
+  Type?: string;
+  ReadOnly?: boolean;
+  Source?: string;
+  Target?: string;
+  VolumeOptions?: { Labels?: Labels };
+};
 const TARGETS_SHOWN_MAX = 3;
 
 export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): string[] {
   const known = new Set(targetsOf(before));
   const added = targetsOf(after).filter((target) => !known.has(target));
-  return mountsOf(before).flatMap(({ Source, VolumeOptions }) => {
-    const path = VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
-    if (path === undefined) return [];
-    const kept = mountsOf(after).find((mount) => mount.Source === Source);
+  return mountsOf(before).flatMap((mount) => {
+    const { Source } = mount;
+    const path = projectPathOf(mount);
+    if (path === undefined) return replacedBindWarning(mount, after) ?? [];
+    const kept = mountsOf(after).find((other) => other.Source === Source);
     if (!kept) {
       return `service ${after.Name} no longer mounts volume ${Source}, which holds the data of ${path}: the volume is kept on its node`;
     }
@@ -26,6 +33,20 @@ export function hiddenDataWarnings(before: ServiceSpec, after: ServiceSpec): str
       hiding.length > TARGETS_SHOWN_MAX ? ` and ${hiding.length - TARGETS_SHOWN_MAX} more` : "";
     return `service ${after.Name}: new mounts at ${hiding.slice(0, TARGETS_SHOWN_MAX).join(", ")}${more} hide any data that the volume of ${path} has at these paths`;
   });
+}
+
+/** `docker stack deploy` turns a relative path into a bind mount of the client's absolute path. */
+function replacedBindWarning(
+  { Type, Source, Target, ReadOnly }: Mount,
+  after: ServiceSpec,
+): string | undefined {
+  const volume = mountsOf(after).find((mount) => mount.Target === Target && projectPathOf(mount));
+  if (Type !== "bind" || ReadOnly || !volume) return undefined;
+  return `service ${after.Name}: volume ${volume.Source} replaces the node's directory ${Source}, without its data: to keep the directory, write its absolute path in the Compose file`;
+}
+
+function projectPathOf({ VolumeOptions }: Mount): string | undefined {
+  return VolumeOptions?.Labels?.[PROJECT_PATH_LABEL];
 }
 
 function mountsOf(spec: ServiceSpec): Mount[] {

@@ -15,6 +15,8 @@ import type { ClusterView } from "../../core/store/view.ts";
 import { DATA_KINDS } from "../specs/validate/data-spec.ts";
 import { nodeName } from "../specs/request/lookup.ts";
 import { validateName } from "../specs/validate/validate.ts";
+import type { PathUse } from "./compose/model.ts";
+import { withExistingData } from "./reuse-data.ts";
 import { createScratch } from "./scratch.ts";
 import {
   type StackDeployment,
@@ -37,6 +39,8 @@ export type StackPlan = {
   token: string;
   warnings: string[];
   actions: StoreAction[];
+  /** What the sources of a project's relative bind mounts became. */
+  paths?: PathUse[];
 };
 
 /**
@@ -45,9 +49,10 @@ export type StackPlan = {
  */
 export function planStack(
   view: ClusterView,
-  deployment: StackDeployment,
+  requested: StackDeployment,
   tools: PlanTools,
 ): StackPlan {
+  const deployment = withExistingData(view, requested, tools.vault);
   validateName(deployment.name);
   checkManagersSupportStacks(view);
   const existingStack = view.stackByName(deployment.name);

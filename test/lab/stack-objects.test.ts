@@ -264,7 +264,15 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
       const kinds = ["service", "network", "secret", "config"] as const;
       return (await Promise.all(kinds.map(names))).every((found) => found.length === 0);
     });
-    write("plain.yaml", "services:\n  web: { image: 'lab:latest', stop_grace_period: 1s }\n");
+    write("plain.txt", "data");
+    write(
+      "plain.yaml",
+      `services:
+  web: { image: 'lab:latest', stop_grace_period: 1s, configs: [page], secrets: [key] }
+configs: { page: { file: plain.txt } }
+secrets: { key: { file: plain.txt } }
+`,
+    );
     const plain = join(dir, "plain.yaml");
     await docker(
       "stack",
@@ -276,11 +284,11 @@ describeLab("stacks as objects", { hosts: 3, agents: true }, (made) => {
       plain,
       "shop",
     );
-    const ids = await docker("service", "ls", "-q");
+    const tasks = await waitFor("the task", () => docker("service", "ps", "-q", "shop_web"));
     expect((await shoal("show", "shop")).stderr).toContain("to adopt them");
     const { code, stdout } = await shoal("deploy", "shop", "-c", plain, "--resolve-image", "never");
     expect([code, stdout]).toEqual([0, expect.stringContaining("= 1 unchanged")]);
-    expect(await docker("service", "ls", "-q")).toBe(ids);
+    expect(await docker("service", "ps", "-q", "shop_web")).toBe(tasks);
     expect((await shoal("rm", "shop")).code).toBe(0);
     await waitFor("its network to be gone", async () => (await names("network")).length === 0);
   });

@@ -46,6 +46,12 @@ export const SCHEMAS = {
           "Identifies this plan. Pass it to the deployment to apply exactly these changes",
       },
       Warnings: { type: "array", items: { type: "string" } },
+      Paths: {
+        type: "array",
+        description:
+          "For each relative bind mount of a project: its Path, and the Volume, Configs and Secrets that replace it",
+        items: { type: "object" },
+      },
       Changes: {
         type: "array",
         items: {

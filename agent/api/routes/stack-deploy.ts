@@ -57,6 +57,7 @@ export async function makePlan(
     ...plan,
     changes: withImageNotes(plan.changes, resolved),
     warnings: [...desired.warnings, ...resolved.warnings, ...plan.warnings],
+    paths: desired.paths ?? [],
   };
 }
 

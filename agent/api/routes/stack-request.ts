@@ -75,8 +75,6 @@ export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 export type StackRequestBody = z.input<typeof requestSchema>;
 export type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "repeats"> & {
   warnings: string[];
-  /** The keys of the services that have a `build`. */
-  built?: string[];
   /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */
   builtBy?: Record<string, string>;
   /** What the sources of a project's relative bind mounts became. */
@@ -161,7 +159,6 @@ export async function fromFiles(
     model: stored,
     data: { secrets: dataOf(model.secrets), configs: dataOf(model.configs) },
     warnings,
-    built: [...new Set(Object.values(builtBy))],
     builtBy,
     paths,
   };

@@ -135,6 +135,8 @@ export type PlanResponse = {
   IsChange: boolean;
   Token: string;
   Warnings: string[];
+  /** What the sources of a project's relative bind mounts became. */
+  Paths?: StackPlan["paths"];
   Changes: {
     Kind: string;
     Name: string;
@@ -150,6 +152,7 @@ export function renderPlan(plan: StackPlan): PlanResponse {
     IsChange: plan.isChange,
     Token: plan.token,
     Warnings: plan.warnings,
+    ...(plan.paths?.length ? { Paths: plan.paths } : {}),
     Changes: plan.changes.map(({ kind, name, action, fields, effect }) => ({
       Kind: kind,
       Name: name,

@@ -1,4 +1,5 @@
 import type { PlanResponse } from "../../api/routes/stack-responses.ts";
+import type { PathUse } from "../../stacks/compose/model.ts";
 
 const SIGNS = { create: "+", update: "~", remove: "-", keep: "=" } as const;
 /** When a plan is printed, values longer than this are shortened to the part where the old and new value differ. */
@@ -8,12 +9,22 @@ const VALUE_LENGTH_MAX = 80;
  * characters is kept as context before the first difference between the old and the new value.
  */
 const VALUE_HEAD_LENGTH = 20;
+/** If a plan creates more configs and secrets for project files than this, it prints only their number. */
+const FILES_LISTED_MAX = 10;
 
 /** Renders the changes that a deployment would make or, if `isApplied` is true, the changes that it has made. */
 export function renderPlan(plan: PlanResponse, isApplied = false): string {
   const lines = plan.Warnings.map((text) => `warning: ${text}`);
+  const paths = plan.Paths ?? [];
+  lines.push(...paths.map(renderPath));
+  const projectFiles = new Set(paths.flatMap(({ Configs, Secrets }) => [...Configs, ...Secrets]));
+  const newFiles = plan.Changes.filter(
+    ({ Action, Name }) => Action === "create" && projectFiles.has(Name),
+  );
+  const summarized = new Set(newFiles.length > FILES_LISTED_MAX ? newFiles : []);
+  if (summarized.size > 0) lines.push(`+ ${summarized.size} project files`);
   for (const change of plan.Changes) {
-    if (change.Action === "keep") continue;
+    if (change.Action === "keep" || summarized.has(change)) continue;
     const effect = change.Effect === undefined ? "" : `  (${change.Effect})`;
     lines.push(`${SIGNS[change.Action]} ${change.Kind} ${change.Name}${effect}`);
     const fields = change.Fields ?? [];
@@ -35,6 +46,14 @@ export function renderPlan(plan: PlanResponse, isApplied = false): string {
       `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,
     );
   return lines.join("\n");
+}
+
+function renderPath({ Path, Volume, Configs, Secrets }: PathUse): string {
+  const describe = (kind: string, names: string[]) =>
+    names.length > 1 ? [`${names.length} ${kind}s`] : names.map((name) => `${kind} ${name}`);
+  const files = [...describe("config", Configs), ...describe("secret", Secrets)].join(" and ");
+  if (Volume === undefined) return `${Path} → ${files || "an empty directory"}`;
+  return `${Path} → volume ${Volume}${files && `, with ${files} read-only on top`}`;
 }
 
 function arrow(from: string | undefined, to: string | undefined): string | undefined {

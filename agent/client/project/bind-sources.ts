@@ -147,13 +147,13 @@ function projectFileFilter(
   { directory, composeFile }: Project,
   root: string,
 ): { keeps(name: string): boolean; reason: string } {
-  // Before the first commit of the Compose file, its neighbours are not tracked either.
-  const isCommitted = (gitFiles(directory, ["--", composeFile])?.length ?? 0) > 0;
-  const names = gitFiles(directory, [
-    ...(isCommitted ? [] : ["--others", "--exclude-standard"]),
-    "--",
-    root,
-  ]);
+  const lists = (flags: string[]) =>
+    (gitFiles(directory, [...flags, "--", composeFile])?.length ?? 0) > 0;
+  const isCommitted = lists([]);
+  // Before the Compose file is added, its neighbors are not tracked either. If it is ignored, git knows nothing.
+  const flags = isCommitted ? ["--recurse-submodules"] : ["--others", "--exclude-standard"];
+  const names =
+    isCommitted || lists(flags) ? gitFiles(directory, [...flags, "--", root]) : undefined;
   if (!names) {
     const { uid } = statSync(directory);
     // Docker creates a missing source as root, so only the entries inside it are tested.
@@ -164,7 +164,7 @@ function projectFileFilter(
   const files = new Set(names.map((name) => relative(root, resolve(directory, name))));
   const parents = new Set([...files].flatMap(parentsOf));
   return {
-    // git lists a submodule or a link to a directory as one entry, which stands for everything below it.
+    // git lists a link to a directory as one entry, which stands for everything below it.
     keeps: (name) =>
       parents.has(name) || [name, ...parentsOf(name)].some((entry) => files.has(entry)),
     reason: isCommitted ? "git does not track such files" : "git ignores such files",

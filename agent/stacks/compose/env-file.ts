@@ -78,8 +78,7 @@ export function parseEnvFile(
       }
     }
     rest = next;
-    // A name that starts with a digit is not a valid variable, so it is ignored.
-    if (value !== undefined && !/^\d/.test(name)) variables.set(name, value);
+    if (value !== undefined) variables.set(name, value);
   }
   return { variables: Object.fromEntries(variables), warnings: [...warnings] };
 }

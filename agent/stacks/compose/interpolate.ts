@@ -50,6 +50,9 @@ function interpolateNode(state: Interpolation, node: Node): Node {
     ]);
     return { ...node, entries: new Map(entries) };
   }
+  // Compose reads `True` as a boolean, and prints it as `true` where it needs a string.
+  if (state.isProject && typeof node.value === "boolean")
+    return { ...node, text: String(node.value) };
   if (typeof node.value !== "string" || !node.value.includes("$")) return node;
   const result = interpolate(node.value, state.env, {
     lengthMax: state.lengthLeft,

@@ -84,6 +84,9 @@ export const SERVICE_KEYS: KeyRules = {
   platform: { to: "Placement.Platforms" },
   ports: { to: "EndpointSpec.Ports" },
   post_start: { warning: "lifecycle hooks are not supported: run the command from the entrypoint" },
+  pre_start: {
+    error: "not supported: use a service, and depends_on with service_completed_successfully",
+  },
   pre_stop: {
     warning: "lifecycle hooks are not supported: handle the stop signal in the container",
   },

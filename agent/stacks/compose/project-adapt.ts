@@ -4,6 +4,7 @@
  */
 import { BACKUP_SECRET_LABELS } from "../../../core/objects/backup-labels.ts";
 import { checkKeys } from "./keys.ts";
+import { lookupIn } from "./model.ts";
 import { builtImageName, serviceName } from "./names.ts";
 import { DEFAULT_NETWORK } from "./networks.ts";
 import {
@@ -24,6 +25,8 @@ import {
 import { isAnyAddress } from "./ports.ts";
 import { child, isSet, readList, readMap, readText } from "./read.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
+
+const RESTART_CONDITIONS = { always: "any", "unless-stopped": "any", no: "none" };
 
 /** The services by key. The steps below replace entries in place. */
 type Services = Map<string, Mapping>;
@@ -196,7 +199,14 @@ function applyJobs(report: Report, services: Services): void {
  */
 function adaptRestart(service: Mapping): Mapping {
   const deploy = child(service, "deploy");
-  if (textAt(service, "restart") !== "" || !isNull(child(deploy, "restart_policy"))) return service;
+  if (textAt(service, "restart") !== "" || !isNull(child(deploy, "restart_policy"))) {
+    // Compose also accepts the values of `restart` as a condition.
+    return updateAt(service, ["deploy", "restart_policy", "condition"], (node) => {
+      const condition =
+        node.kind === "scalar" ? lookupIn(RESTART_CONDITIONS)(node.text) : undefined;
+      return condition === undefined ? node : textNode(node, condition);
+    });
+  }
   const isServer = ["ports", "expose", "healthcheck"].some((key) => !isNull(child(service, key)));
   const isJob = textAt(deploy, "mode").endsWith("-job");
   if (isServer && !isJob) return service;

@@ -23,10 +23,12 @@ import {
 import type { ProjectSources } from "./project-files.ts";
 import { joinPath } from "./project-paths.ts";
 import { child, isSet, readList, readMap } from "./read.ts";
-import { type Report, reportInvalidValue, warn } from "./report.ts";
+import { type Report, reportInvalidValue, reportProblem, throwProblems, warn } from "./report.ts";
 
 /** The maximum number of project files in one stack. Each is an object in the cluster and a mount in a container. */
 export const PROJECT_FILES_MAX = 1_000;
+/** A file counts once for each service that mounts it, because every mount adds to the stored revision. */
+const MOUNTS_MAX = 5_000;
 /** Configs are stored unencrypted and every role can read them, so files like these become secrets. */
 const SECRET_NAME =
   /(?:^|\/)\.env(?:\.[^/]*)?$|\.(?:env|key|p12|pfx|jks)$|htpasswd$|(?:^|\/)\.?secrets?[/.]/i;
@@ -72,6 +74,18 @@ export function replaceProjectBinds(
     if (!sources.get(path)?.isVolume) continue;
     const labels = textsNode(node, { [PROJECT_PATH_LABEL]: displayPath(path) });
     added.volumes.set(pathKey(path), mapNode(node, [["labels", labels]]));
+  }
+  const mountCount = binds.reduce(
+    (sum, { path }) => sum + 1 + (sources.get(path)?.Files.length ?? 0),
+    0,
+  );
+  if (mountCount > MOUNTS_MAX) {
+    reportProblem(
+      report,
+      undefined,
+      `The services mount project files ${mountCount} times, more than the limit of ${MOUNTS_MAX}: copy the files into the images with \`build\``,
+    );
+    throwProblems(report);
   }
   let result = updateAt(file, ["services", "*"], (service) =>
     service.kind === "map" ? bindService({ report, sources, declare }, service) : service,

@@ -5,7 +5,7 @@
 import { isNull, type List, type Mapping, type Node, type Scalar } from "./node.ts";
 import { sortKeys } from "./order.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
-import { splitWords } from "./shell-words.ts";
+import { splitComposeWords, splitWords } from "./shell-words.ts";
 import { goNumber, parseDurationNs, parseNanoCpus, parseSizeBytes } from "./units.ts";
 
 export function child(node: Node | undefined, key: string): Node | undefined {
@@ -149,14 +149,32 @@ export function readTexts(report: Report, node: Node | undefined): string[] | un
 }
 
 /** Reads a command, given as a list of arguments or as a string that is split with shell quoting rules. */
-export function readCommand(report: Report, node: Node | undefined): string[] | undefined {
+export function readCommand(
+  report: Report,
+  node: Node | undefined,
+  isProject: boolean,
+): string[] | undefined {
   if (!node || isNull(node)) return undefined;
   if (node.kind === "list") return readTexts(report, node);
   const text = readText(report, node);
   if (text === undefined) return undefined;
-  const args = splitWords(text);
-  if (!args)
+  const inCompose = splitComposeWords(text);
+  const args = isProject ? inCompose?.words : splitWords(text);
+  if (!args) {
     reportInvalidValue(report, node, "unclosed quote: close it, or write the command as a list");
+  } else if (isProject && inCompose?.dropped) {
+    warn(
+      report,
+      node,
+      `no shell runs the command, so it ends before the ${inCompose.dropped[0]}: use sh -c "…" to run all of it`,
+    );
+  } else if (JSON.stringify(args) !== JSON.stringify(inCompose?.words)) {
+    warn(
+      report,
+      node,
+      "Compose and shoal deploy would split the command differently: write it as a list",
+    );
+  }
   return args;
 }
 

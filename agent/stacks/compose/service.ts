@@ -142,7 +142,7 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
       ...readLabelFiles(context, at("label_file")),
       ...readTextMap(report, at("labels")),
     }),
-    ...readInvocation(report, service),
+    ...readInvocation(context, service),
     Hostname: text("hostname"),
     Env: nonEmpty(readEnvironment(context, service)),
     Dir: text("working_dir"),
@@ -176,10 +176,10 @@ function readContainer(context: Context, service: Mapping, Image: string): Conta
   return Object.fromEntries(defined) as ContainerSpec;
 }
 
-function readInvocation(report: Report, service: Mapping) {
-  const entrypoint = readCommand(report, child(service, "entrypoint"));
+function readInvocation({ report, isProject }: Context, service: Mapping) {
+  const entrypoint = readCommand(report, child(service, "entrypoint"), isProject);
   const commandNode = child(service, "command");
-  const command = readCommand(report, commandNode);
+  const command = readCommand(report, commandNode, isProject);
   // Warn about an empty command, because the engine ignores the image's default command only if an entrypoint is set.
   if (commandNode && command?.length === 0 && !entrypoint?.length) {
     warn(

@@ -42,8 +42,10 @@ export function expandVolume(report: Report, node: Node, isProject = false): Nod
   const long = textsNode(node, { type: isBind ? "bind" : "volume", source, target });
   for (const option of options.split(",").filter(Boolean)) {
     const fields = optionFields(option, isBind);
-    if (!fields)
-      reportInvalidValue(report, node, `unknown option ${option}: use ro, rw, nocopy, z or Z`);
+    const problem = `unknown option ${option}: use ro, rw, nocopy, z or Z`;
+    // Compose skips an unknown option.
+    if (!fields && isProject) warn(report, node, `ignored: ${problem}`);
+    else if (!fields) reportInvalidValue(report, node, problem);
     for (const [key, value] of fields ?? []) {
       if (typeof value === "string") long.entries.set(key, textNode(node, value));
       else long.entries.set(key, withFields(long.entries.get(key) ?? mapNode(node, []), value));
@@ -224,6 +226,13 @@ function readVolumeMount(context: Context, volume: Mapping, mount: Mount, source
     ...(subpath ? { Subpath: subpath } : {}),
     ...(mountLabels ? { Labels: mountLabels } : {}),
   };
+  if (source === "" && context.isProject) {
+    warn(
+      report,
+      volume,
+      "an anonymous volume starts empty with every new task: name it to keep its data",
+    );
+  }
   if (source === "") return options ? { ...mount, VolumeOptions: mountOptions } : mount;
   const declared = context.declared("volumes", source);
   if (!declared) {

@@ -34,8 +34,8 @@ describe("parseEnvFile()", () => {
     expect(parse(text).variables["A"]).toBe(value);
   });
 
-  test("takes a bare name from the environment and ignores names that start with a digit", () => {
-    expect(parse("USER\nNONE\n1A=b\nC=d").variables).toEqual({ USER: "me", C: "d" });
+  test("takes a bare name from the environment, and accepts a name that starts with a digit", () => {
+    expect(parse("USER\nNONE\n1A=b\nC=d").variables).toEqual({ USER: "me", "1A": "b", C: "d" });
   });
 
   test("warns of variables that are not set", () => {
