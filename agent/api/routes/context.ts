@@ -36,15 +36,20 @@ export function registryAuth(c: Context): string | undefined {
  * also thrown.
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
+  await authorize(context, actions);
+  try {
+    const all = [...actions, ...imageUseActions(actions, context.deps.nowMs())];
+    await context.deps.propose(all, currentCaller()?.name);
+  } catch (error) {
+    throw asControlError(error);
+  }
+}
+
+/** @throws {ClusterError} with code `forbidden` if the current caller may not make these changes. */
+export async function authorize(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
   if (caller && isLimited(caller)) {
     await context.deps.read((view) => authorizeActions(view, actions, caller));
-  }
-  try {
-    const all = [...actions, ...imageUseActions(actions, context.deps.nowMs())];
-    await context.deps.propose(all, caller?.name);
-  } catch (error) {
-    throw asControlError(error);
   }
 }
 

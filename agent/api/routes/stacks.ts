@@ -11,6 +11,7 @@ import { parseBody } from "../../specs/request/body.ts";
 import { restoring } from "../../stacks/plan-recovery.ts";
 import { isStackInScope } from "../request/caller.ts";
 import { parseFlag } from "../../specs/request/go-values.ts";
+import { authorize } from "./context.ts";
 import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
 import {
@@ -105,7 +106,10 @@ export const STACK_ROUTES = [
       const name = c.req.param("name");
       const request = await readRequest(c);
       const desired = await fromFiles(context, name, request);
-      return c.json(renderPlan(await makePlan(context, name, desired, request)));
+      const plan = await makePlan(context, name, desired, request);
+      // `shoal deploy` must learn of a refusal before it builds. Other plans stay readable for an admin to apply.
+      if (request.Project) await authorize(context, plan.actions);
+      return c.json(renderPlan(plan));
     },
   }),
 

@@ -22,6 +22,7 @@ import {
 } from "./backup-commands.ts";
 import { addCompletionCommands } from "./completion-commands.ts";
 import { requireDryRunForJson } from "./dry-run-json.ts";
+import { addDeployCommand } from "./deploy-command.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
@@ -56,6 +57,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
   program.addHelpText("after", `\nManual: shoal help <topic>. Topics: ${TOPICS.join(", ")}`);
 
+  addDeployCommand(program);
   addInspectionCommands(program);
   addSocketAndNetworkCommands(program);
   addAdministrationCommands(program);

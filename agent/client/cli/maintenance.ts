@@ -1,11 +1,11 @@
 /** `shoal node retire` and `shoal rebalance`: each prints a plan, asks for confirmation and follows its operation. */
-import { createInterface } from "node:readline/promises";
 import { ClusterError } from "../../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../../core/frozen.ts";
 import { retiredMessage } from "../../../core/objects/maintenance.ts";
 import { plainText } from "../../host/plain-text.ts";
 import type { RebalanceResponse, RetireResponse } from "../../api/routes/maintenance.ts";
 import type { ApiClient } from "../api-client.ts";
+import { confirm } from "./confirm.ts";
 import type { PlanFlags } from "./maintenance-commands.ts";
 import { followOperation } from "./operations.ts";
 import { print, printJson } from "./print.ts";
@@ -63,21 +63,8 @@ function show(text: string, { detach }: PlanFlags): void {
 /** Returns false for a dry run. @throws {ClusterError} if the user declines or cannot be asked. */
 async function isConfirmed(question: string, { dryRun, yes }: PlanFlags): Promise<boolean> {
   if (dryRun || yes) return !dryRun;
-  if (!process.stdin.isTTY) {
-    throw new ClusterError(
-      "failed-precondition",
-      "Nothing was changed, because there is no terminal to confirm the plan. Pass --yes to apply it",
-    );
-  }
-  const terminal = createInterface({ input: process.stdin, output: process.stderr });
-  const closed = new Promise<string>((resolve) => terminal.once("close", () => resolve("")));
-  const answer = await Promise.race([
-    terminal.question(`\n${plainText(question)} [y/N] `).catch(() => ""),
-    closed,
-  ]);
-  terminal.close();
-  if (/^y(es)?$/i.test(answer.trim())) return true;
-  throw new ClusterError("failed-precondition", "Cancelled. Nothing was changed");
+  await confirm(question);
+  return true;
 }
 
 /**

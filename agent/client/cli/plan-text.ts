@@ -14,6 +14,18 @@ const FILES_LISTED_MAX = 10;
 
 /** Renders the changes that a deployment would make or, if `isApplied` is true, the changes that it has made. */
 export function renderPlan(plan: PlanResponse, isApplied = false): string {
+  const lines = renderChanges(plan);
+  if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
+  else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
+  else
+    lines.push(
+      `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,
+    );
+  return lines.join("\n");
+}
+
+/** Returns the lines of a plan's warnings and changes. */
+export function renderChanges(plan: PlanResponse): string[] {
   const lines = plan.Warnings.map((text) => `warning: ${text}`);
   const paths = plan.Paths ?? [];
   lines.push(...paths.map(renderPath));
@@ -39,13 +51,7 @@ export function renderPlan(plan: PlanResponse, isApplied = false): string {
   }
   const unchangedCount = plan.Changes.filter(({ Action }) => Action === "keep").length;
   if (unchangedCount > 0) lines.push(`= ${unchangedCount} unchanged`);
-  if (!plan.IsChange) lines.push(`No changes: revision ${plan.Revision} is up to date.`);
-  else if (isApplied) lines.push(`Created revision ${plan.Revision}.`);
-  else
-    lines.push(
-      `This would create revision ${plan.Revision}. To apply exactly this plan, deploy with --token ${plan.Token}`,
-    );
-  return lines.join("\n");
+  return lines;
 }
 
 function renderPath({ Path, Volume, Configs, Secrets }: PathUse): string {

@@ -8,10 +8,21 @@ import type { FileFlags } from "./stack-files.ts";
 import type { PromoteFlags } from "./stack-promote.ts";
 import type { SubmitFlags } from "./stack-submit.ts";
 
-const WITH_REGISTRY_AUTH = [
+export const WITH_REGISTRY_AUTH = [
   "--with-registry-auth",
   'Send the registry credentials from "docker login" to the nodes',
 ] as const;
+
+export function withWait(command: Command): Command {
+  return command
+    .option("-d, --detach", "Do not wait for the services to converge")
+    .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
+    .option(
+      "--stable <seconds>",
+      "How long all tasks must keep running before the deployment succeeds (default: 5, or the service's longer monitor period)",
+    )
+    .option("--json", "Print the result as JSON, and the progress on standard error");
+}
 
 export function addStackCommands(program: Command): void {
   const stack = program
@@ -31,15 +42,6 @@ export function addStackCommands(program: Command): void {
           .default("always"),
       )
       .option(...WITH_REGISTRY_AUTH);
-  const withWait = (command: Command) =>
-    command
-      .option("-d, --detach", "Do not wait for the services to converge")
-      .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
-      .option(
-        "--stable <seconds>",
-        "How long all tasks must keep running before the deployment succeeds (default: 5, or the service's longer monitor period)",
-      )
-      .option("--json", "Print the result as JSON, and the progress on standard error");
 
   withFiles(stack.command("plan").description("Show the changes that a deployment would make"))
     .argument("[name]")

@@ -52,18 +52,28 @@ export function printJsonFailure(result: object, error: unknown): void {
   printJson({ ...result, Error: error.message, Failure, RolledBackTo, Stack });
 }
 
+/** Returns the settings with which the leader rolls back a deployment that fails or exceeds --timeout. */
+export function rollbackSettings(flags: WaitFlags): Settings & { TimeoutSeconds: number } {
+  const stableSeconds = stableSecondsOf(flags);
+  return {
+    ...(stableSeconds === undefined ? {} : { StableSeconds: stableSeconds }),
+    TimeoutSeconds: Math.min(waitSecondsOf(flags), TIMEOUT_SECONDS_MAX),
+    OnFailure: "rollback",
+  };
+}
+
 /** Sends only the settings that differ from the leader's defaults, because older agents reject them. */
 async function submitCompatibly(
   submit: (settings: Settings) => Promise<PlanResponse>,
   flags: SubmitFlags,
 ): Promise<PlanResponse> {
-  const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
-  const stable = stableSeconds === undefined ? {} : { StableSeconds: stableSeconds };
-  const timeout = { TimeoutSeconds: Math.min(timeoutSeconds, TIMEOUT_SECONDS_MAX) };
-  if (flags.rollbackOnFailure === true)
-    return submit({ ...stable, ...timeout, OnFailure: "rollback" });
+  if (flags.rollbackOnFailure === true) return submit(rollbackSettings(flags));
+  const { TimeoutSeconds, OnFailure: _rollback, ...stable } = rollbackSettings(flags);
   // A shorter --timeout limits only this command's wait, and the deployment continues.
-  const settings = { ...stable, ...(timeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS && timeout) };
+  const settings = {
+    ...stable,
+    ...(TimeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS && { TimeoutSeconds }),
+  };
   try {
     return await submit(settings);
   } catch (error) {
