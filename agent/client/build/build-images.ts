@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
-import type { Progress } from "../cli/progress.ts";
+import type { Progress } from "../progress.ts";
 import { pushLocalImage } from "../push/push-image.ts";
 import { type BuildGroup, orderBuilds } from "./build-order.ts";
 import { type BuildOutput, createBuildOutput } from "./build-output.ts";

@@ -1,6 +1,6 @@
 /** Shows the current step of a build, and keeps the end of its output in case it fails. */
 import { stripVTControlCharacters } from "node:util";
-import type { Progress } from "../cli/progress.ts";
+import type { Progress } from "../progress.ts";
 
 const LINES_KEPT = 200;
 const LINE_LENGTH_MAX = 2_000;

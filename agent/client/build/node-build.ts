@@ -9,7 +9,7 @@ import { jsonLines } from "../../engine/json-lines.ts";
 import type { BuildSpec } from "../../stacks/compose/build-spec.ts";
 import type { ApiClient } from "../api-client.ts";
 import { readOptionalFile } from "../docker-config.ts";
-import { registryAuths } from "../cli/registry-auth.ts";
+import { registryAuths } from "../registry-auth.ts";
 import { buildKitOnlyKeys, isRemoteContext } from "./build-command.ts";
 import type { BuildOutput } from "./build-output.ts";
 import { parseDockerignore } from "./dockerignore.ts";

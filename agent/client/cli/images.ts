@@ -5,7 +5,7 @@ import type { ApiClient } from "../api-client.ts";
 import { pushLocalImage } from "../push/push-image.ts";
 import type { ImageFlags } from "./image-commands.ts";
 import { print, printJson } from "./print.ts";
-import { createProgress } from "./progress.ts";
+import { createProgress } from "../progress.ts";
 import { ago, table } from "./table.ts";
 
 const PATH = "/shoal/v1/images";

@@ -4,7 +4,7 @@ import { sizeText } from "../../../core/size-text.ts";
 import type { OperationInfo } from "../../api/routes/operations.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
-import { createProgress } from "./progress.ts";
+import { createProgress } from "../progress.ts";
 import { readWithRetry } from "./reconnect.ts";
 import { ago, table } from "./table.ts";
 

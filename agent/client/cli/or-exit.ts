@@ -1,7 +1,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { EXIT_CODES } from "./exit-codes.ts";
 import { printError } from "./print.ts";
-import { endLiveProgress } from "./progress.ts";
+import { endLiveProgress } from "../progress.ts";
 
 /** Runs a command. A ClusterError becomes a message on standard error and exit code 1. */
 export async function orExit(run: () => Promise<void>): Promise<void> {

@@ -1,6 +1,6 @@
 import { plainText } from "../../host/plain-text.ts";
 import { EXIT_CODES } from "./exit-codes.ts";
-import { endLiveProgress } from "./progress.ts";
+import { endLiveProgress } from "../progress.ts";
 
 /**
  * Prints a line with its control characters replaced. Do not use this for JSON or file contents, which it would alter.

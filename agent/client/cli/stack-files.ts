@@ -7,7 +7,7 @@ import { neededContents, neededImages } from "../../stacks/compose/compose.ts";
 import { parseEnvFile } from "../../stacks/compose/env-file.ts";
 import { lookupIn } from "../../stacks/compose/model.ts";
 import { localPath, readBytes, readText } from "../project/read-file.ts";
-import { registryAuths } from "./registry-auth.ts";
+import { registryAuths } from "../registry-auth.ts";
 
 export type FileFlags = {
   composeFile: string[];

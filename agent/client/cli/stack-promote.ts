@@ -2,7 +2,7 @@
 import type { PromoteResponse } from "../../api/routes/stack-promote.ts";
 import type { ApiClient } from "../api-client.ts";
 import { printJson } from "./print.ts";
-import { createProgress } from "./progress.ts";
+import { createProgress } from "../progress.ts";
 import { pathOf, send } from "./stack-api.ts";
 import { printJsonFailure } from "./stack-submit.ts";
 import { followDeployment, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
@@ -20,7 +20,12 @@ export async function promoteStack(
   let result: object = { Name: name };
   try {
     const timeoutSeconds = waitSecondsOf(flags);
-    const promotion = await send<PromoteResponse>(api, `${pathOf(name)}/promote`, "POST", undefined);
+    const promotion = await send<PromoteResponse>(
+      api,
+      `${pathOf(name)}/promote`,
+      "POST",
+      undefined,
+    );
     const { Revision: revision, Services } = promotion;
     result = { ...result, ...promotion };
     for (const { Name, Effect } of Services) progress.log(`~ service ${Name}  (${Effect})`);

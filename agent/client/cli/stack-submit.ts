@@ -6,7 +6,7 @@ import { PROGRESS_TIMEOUT_MS } from "../../rollout/verdict.ts";
 import type { ApiClient } from "../api-client.ts";
 import { renderPlan } from "./plan-text.ts";
 import { printError, printJson } from "./print.ts";
-import { createProgress } from "./progress.ts";
+import { createProgress } from "../progress.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
 
 const TIMEOUT_SECONDS_MAX = 86_400;

@@ -4,7 +4,7 @@ import type { RevisionSummary, StackDetails } from "../../api/routes/stack-respo
 import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../rollout/verdict.ts";
 import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
-import type { Progress } from "./progress.ts";
+import type { Progress } from "../progress.ts";
 import { pathOf } from "./stack-api.ts";
 import { createStackCheck } from "./stack-check.ts";
 import {

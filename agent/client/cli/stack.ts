@@ -3,7 +3,7 @@ import type { RollbackRequestBody, StackRequestBody } from "../../api/routes/sta
 import type { PlanResponse, StackDetails, StackSummary } from "../../api/routes/stack-responses.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
-import { registryAuths } from "./registry-auth.ts";
+import { registryAuths } from "../registry-auth.ts";
 import { ago, table } from "./table.ts";
 import { type FileFlags, buildRequest } from "./stack-files.ts";
 import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";

@@ -20,7 +20,7 @@ import {
 import type { ApiClient } from "../api-client.ts";
 import type { Overview } from "../../specs/overview.ts";
 import { print, printJson } from "./print.ts";
-import { canRedraw, createProgress, type Progress } from "./progress.ts";
+import { canRedraw, createProgress, type Progress } from "../progress.ts";
 import { table } from "./table.ts";
 
 export type UpgradeFlags = { to: string; only?: string[]; dryRun?: boolean; json?: boolean };

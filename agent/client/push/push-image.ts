@@ -15,7 +15,7 @@ import {
 } from "../../cluster-images/send.ts";
 import { type ApiClient, type CallOptions, textOf } from "../api-client.ts";
 import { exitCodeOf, type LocalDocker, localDocker } from "../build/local-docker.ts";
-import type { Progress } from "../cli/progress.ts";
+import type { Progress } from "../progress.ts";
 
 /** Long enough for the manager to verify a large layer on a slow disk. */
 const REQUEST_TIMEOUT_MS = 4 * 60_000;

@@ -4,7 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Command } from "commander";
-import { registryAuths } from "../../../agent/client/cli/registry-auth.ts";
+import { registryAuths } from "../../../agent/client/registry-auth.ts";
 import { program } from "../../../agent/main.ts";
 import { allCommands, commandPath } from "../../../scripts/reference/cli.ts";
 import { RECORDED, type RecordedFlag } from "./recorded.ts";

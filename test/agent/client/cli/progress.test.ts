@@ -1,6 +1,6 @@
 import { expect, jest, test } from "bun:test";
 import { resolve } from "node:path";
-import { createProgress } from "../../../../agent/client/cli/progress.ts";
+import { createProgress } from "../../../../agent/client/progress.ts";
 import { openTerminal } from "./terminal.ts";
 
 const CLI = resolve(import.meta.dir, "../../../../agent/client/cli");

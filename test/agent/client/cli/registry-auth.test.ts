@@ -2,7 +2,7 @@ import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { registryAuths } from "../../../../agent/client/cli/registry-auth.ts";
+import { registryAuths } from "../../../../agent/client/registry-auth.ts";
 
 let dir: string;
 const path = process.env["PATH"];

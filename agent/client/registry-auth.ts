@@ -6,16 +6,16 @@
  */
 import { join } from "node:path";
 import { z } from "zod";
-import { ClusterError } from "../../../core/errors.ts";
+import { ClusterError } from "../../core/errors.ts";
 import {
   dockerConfigDir,
   type Env,
   goObject,
   parseDockerJson,
   readOptionalFile,
-} from "../docker-config.ts";
-import { DOCKER_HUB, registryOfImage } from "../../images/image-name.ts";
-import { canonicalRegistryAuth } from "../../specs/request/registry-auth.ts";
+} from "./docker-config.ts";
+import { DOCKER_HUB, registryOfImage } from "../images/image-name.ts";
+import { canonicalRegistryAuth } from "../specs/request/registry-auth.ts";
 
 /** The timeout is long because a credential helper may prompt the user for a passphrase. */
 const HELPER_TIMEOUT_MS = 120_000;
