@@ -168,7 +168,8 @@ function brokenVerdict(samples: readonly ServiceSample[]): Verdict | undefined {
     samples.find(({ state }) => state === "failed") ?? samples.find(({ state }) => isBroken(state));
   if (!broken) return undefined;
   if (broken.state === "missing") return failed(broken, "was removed outside of the stack");
-  return failed(broken, `failed: ${broken.reason ?? broken.state}`);
+  const verb = broken.state === "failed" ? "failed" : "could not be updated";
+  return failed(broken, `${verb}: ${broken.reason ?? broken.state}`);
 }
 
 function timeoutVerdict(

@@ -124,7 +124,7 @@ describeLab("failed deployments", { hosts: IS_FULL ? 3 : 1, agents: true }, (mad
   test.concurrent("a crash after three seconds rolls back every service, and prints the log as plain text", async () => {
     const stderr = await deployBroken("crash", { worker: CRASH, added: {} }, { worker: {} });
     expect(stderr).toMatch(/Cause: service crash_worker .*non-zero exit \(3\)/);
-    expect(stderr).toContain("  | no such  [2Jtable");
+    expect(stderr).toContain("  | no such table");
     expect((await show("crash")).Services.map(({ Name }) => Name).sort()).toEqual([
       "crash_web",
       "crash_worker",

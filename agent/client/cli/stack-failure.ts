@@ -3,11 +3,11 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../api/routes/stack-responses.ts";
 import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
+import { openLog } from "../console/log-lines.ts";
 
 const LOG_LINES = 20;
 const LOG_LINE_LENGTH_MAX = 500;
 const LOG_TIMEOUT_MS = 10_000;
-const FRAME_HEADER_BYTES = 8;
 
 export type Failure = NonNullable<RevisionSummary["Failure"]>;
 export type TaskLog = { lines: string[]; problem?: string };
@@ -75,29 +75,18 @@ export function failureError(report: {
   return new ClusterError("failed-precondition", lines.join("\n"), { details });
 }
 
-/** Reads a task's last log lines with the user's own permissions. The lines are untrusted text. */
-export async function taskLog(api: ApiClient, taskId: string | undefined): Promise<TaskLog> {
-  if (taskId === undefined) return { lines: [] };
-  const path = `/tasks/${encodeURIComponent(taskId)}/logs?stdout=1&stderr=1&tail=${LOG_LINES}`;
+/** Reads a task's last log lines, without terminal escapes, with the user's own permissions. */
+export async function taskLog(api: ApiClient, id: string | undefined): Promise<TaskLog> {
+  const lines: string[] = [];
+  if (id === undefined) return { lines };
   try {
-    const response = await api.request(path, { signal: AbortSignal.timeout(LOG_TIMEOUT_MS) });
-    const text = withoutFrames(Buffer.from(await response.arrayBuffer())).toString();
-    const lines = text.trimEnd() === "" ? [] : text.trimEnd().split(/\r?\n/);
-    return { lines: lines.slice(-LOG_LINES).map((line) => line.slice(0, LOG_LINE_LENGTH_MAX)) };
+    const query = { kind: "tasks", id, tail: LOG_LINES, follow: false };
+    for await (const batch of await openLog(api, query, AbortSignal.timeout(LOG_TIMEOUT_MS))) {
+      lines.push(...batch.map(({ text }) => text.trimEnd().slice(0, LOG_LINE_LENGTH_MAX)));
+    }
+    return { lines: lines.slice(-LOG_LINES) };
   } catch (error) {
     // A missing log must not hide the failure itself.
-    return { lines: [], problem: reasonOf(error) };
+    return { lines, problem: reasonOf(error) };
   }
-}
-
-/** Removes the headers of Docker's multiplexed stream. The log of a task with a TTY has none. */
-function withoutFrames(bytes: Buffer): Buffer {
-  const payloads: Buffer[] = [];
-  let at = 0;
-  while (bytes.length - at >= FRAME_HEADER_BYTES && bytes.readUInt32LE(at) <= 3) {
-    const start = at + FRAME_HEADER_BYTES;
-    at = start + bytes.readUInt32BE(at + 4);
-    payloads.push(bytes.subarray(start, at));
-  }
-  return Buffer.concat([...payloads, bytes.subarray(at)]);
 }

@@ -67,12 +67,13 @@ async function submitCompatibly(
   submit: (settings: Settings) => Promise<PlanResponse>,
   flags: SubmitFlags,
 ): Promise<PlanResponse> {
-  if (flags.rollbackOnFailure === true) return submit(rollbackSettings(flags));
-  const { TimeoutSeconds, OnFailure: _rollback, ...stable } = rollbackSettings(flags);
-  // A shorter --timeout limits only this command's wait, and the deployment continues.
-  const settings = {
+  const rollsBack = flags.rollbackOnFailure === true;
+  const { TimeoutSeconds, OnFailure, ...stable } = rollbackSettings(flags);
+  // Without a rollback, a shorter --timeout limits only this command's wait, and the deployment continues.
+  const settings: Settings = {
     ...stable,
-    ...(TimeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS && { TimeoutSeconds }),
+    ...((rollsBack || TimeoutSeconds * 1_000 > PROGRESS_TIMEOUT_MS) && { TimeoutSeconds }),
+    ...(rollsBack && OnFailure && { OnFailure }),
   };
   try {
     return await submit(settings);
@@ -81,6 +82,12 @@ async function submitCompatibly(
       error instanceof ClusterError &&
       Object.keys(settings).some((key) => error.message.includes(key));
     if (!isRejected) throw error;
+    if (rollsBack) {
+      throw new ClusterError(
+        "failed-precondition",
+        "Cannot use --rollback-on-failure, because the manager runs an older version of shoal: upgrade the cluster, or deploy without this flag",
+      );
+    }
     if (flags.detach === true) {
       printError(
         "warning: this cluster does not supervise deployments yet, so --stable and --timeout have no effect with --detach",

@@ -111,6 +111,7 @@ export function createScenario(cluster: Cluster = aCluster()) {
   };
   return {
     view,
+    tools: () => ({ random, vault, nowMs }),
     started,
     stack,
     run,

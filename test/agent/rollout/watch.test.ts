@@ -2,7 +2,11 @@ import { beforeEach, describe, expect, test } from "bun:test";
 import { summary } from "../../../agent/api/routes/stack-responses.ts";
 import { updateAction } from "../../../agent/specs/validate/service-change.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
-import { defaultRollbackTarget, REVISIONS_MAX } from "../../../core/objects/stack.ts";
+import {
+  defaultRollbackTarget,
+  REVISIONS_MAX,
+  STACK_LENGTH_MAX,
+} from "../../../core/objects/stack.ts";
 import { aCluster } from "../../fixtures/cluster.ts";
 import { createScenario, service } from "./scenario.ts";
 
@@ -306,6 +310,16 @@ describe("a user's rollback", () => {
     s.settle();
     expect([imageOf("web"), s.state()]).toEqual(["ok:2", "running"]);
     expect(defaultRollbackTarget(s.stack())).toBeUndefined();
+  });
+
+  test("keeps the last converged revision when the size limit drops the others", () => {
+    const large = (name: string) => ({
+      files: [{ name, text: "#".repeat(0.6 * STACK_LENGTH_MAX) }],
+    });
+    deploy([service("web", "ok:1")], {}, large("a"));
+    deploy([service("web", "missing:1")], {}, large("b"));
+    deploy([service("web", "missing:2")], {}, large("c"));
+    expect(s.stack().revisions.map(({ number }) => number)).toEqual([1, 3]);
   });
 
   test("is completed, not undone, by repeating it", () => {

@@ -48,12 +48,12 @@ function follow(
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
     };
   };
-  const request = async () => {
-    if (!options.log) throw new ClusterError("docker", "task t1 not found");
+  const call = async () => {
+    if (!options.log) return new Response("task t1 not found", { status: 404 });
     return new Response(new Uint8Array(options.log));
   };
   // The cast is safe: following a deployment uses only these two methods.
-  const api = { json, request } as unknown as ApiClient;
+  const api = { json, call } as unknown as ApiClient;
   const progress = { update: () => undefined, log: () => undefined, end: () => undefined };
   return followDeployment(api, "s", { revision: 1, timeoutSeconds: 60, progress, ...options }).then(
     () => `succeeded after ${polls} polls`,
