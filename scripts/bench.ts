@@ -4,6 +4,7 @@
  */
 import { cpus, totalmem } from "node:os";
 import { measureConsole } from "./bench/console.ts";
+import { measureDeploy } from "./bench/deploy.ts";
 import { measureDns } from "./bench/dns.ts";
 import { measureFootprint } from "./bench/footprint.ts";
 import { measureOrchestrate } from "./bench/orchestrate.ts";
@@ -16,6 +17,7 @@ export type BenchRow = { name: string; unit: string; ours: number; peer?: number
 
 const BENCHES: Record<string, (flags: readonly string[]) => Promise<BenchRow[]>> = {
   console: measureConsole,
+  deploy: measureDeploy,
   dns: measureDns,
   footprint: measureFootprint,
   orchestrate: measureOrchestrate,

@@ -60,7 +60,7 @@ if [ "$scope" = tests ]; then
   need etcd-server etcd
   need etcd-client etcdctl
   need rsync rsync
-  # The reference for the volume benchmark, which starts its own sshd in the lab.
+  # For remote deployments and the volume benchmark, which start their own sshd in the lab.
   need openssh-server sshd
   need openssh-client ssh-keygen
   need attr setfattr

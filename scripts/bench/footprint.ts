@@ -8,6 +8,7 @@ import type { BenchRow } from "../bench.ts";
 import { waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { createLab, DEFAULT_BINARY } from "../lab/lab.ts";
+import { median } from "./median.ts";
 import { processorMs } from "./raft-cluster.ts";
 
 /** The time allowed for the joins to finish and the first garbage collections to run. */
@@ -144,8 +145,4 @@ async function timeStart(host: Host): Promise<Start> {
     nodeMs: node.atMs - startedAtMs,
     usedMs: processorMs(pid),
   };
-}
-
-function median(list: readonly number[]): number {
-  return list.toSorted((a, b) => a - b)[list.length >> 1] ?? Number.NaN;
 }

@@ -9,6 +9,7 @@ import type { BenchRow } from "../bench.ts";
 import { waitFor } from "../lab/command.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
 import { allowSwarm } from "../lab/stock-swarm.ts";
+import { median } from "./median.ts";
 import { processorMs } from "./raft-cluster.ts";
 
 const ROUNDS = 3;
@@ -285,8 +286,4 @@ async function repeated(measure: () => Promise<number>): Promise<number> {
   const times: number[] = [];
   for (let i = 0; i < LISTINGS; i++) times.push(await measure());
   return median(times);
-}
-
-function median(list: readonly number[]): number {
-  return list.toSorted((a, b) => a - b)[list.length >> 1] ?? Number.NaN;
 }

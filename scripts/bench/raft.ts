@@ -10,6 +10,7 @@
 import { join } from "node:path";
 import type { BenchRow } from "../bench.ts";
 import { type EtcdCluster, isEtcdInstalled, startEtcd } from "./etcd.ts";
+import { median } from "./median.ts";
 import { processorMs, type ShoalCluster, startShoal } from "./raft-cluster.ts";
 import type { LoadJob, LoadResult, LoadTarget } from "./raft-load.ts";
 import { inWorkDir } from "./workplace.ts";
@@ -327,11 +328,6 @@ function row(
     ours: round(ours),
     ...(peer === undefined ? {} : { peer: round(peer), ratio: round(ours / peer) }),
   };
-}
-
-function median(values: number[]): number {
-  const sorted = [...values].sort((a, b) => a - b);
-  return sorted[sorted.length >> 1] ?? Number.NaN;
 }
 
 /** Rounds to three significant digits, or to an integer from 100 up. */

@@ -3,14 +3,15 @@
  * the downtime and the agents' memory. agent/manual/benchmarks.md describes the method.
  */
 import { readFileSync, statfsSync } from "node:fs";
-import { join } from "node:path";
 import { parseArgs } from "node:util";
 import type { BenchRow } from "../bench.ts";
-import { LONG_HANG_MS, run, waitFor } from "../lab/command.ts";
+import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
-import { inWorkDir, type OnEnd } from "./workplace.ts";
+import { startSshServer } from "../lab/ssh.ts";
+import { median } from "./median.ts";
+import { inWorkDir } from "./workplace.ts";
 
 const FILE_MIB = 16;
 const SAMPLE_MS = 20;
@@ -59,7 +60,8 @@ export async function measureVolume(flags: readonly string[]): Promise<BenchRow[
       onEnd(() => lab.down());
       const [source, target] = [lab.host(values["from-leader"] ? 1 : 2), lab.host(3)];
       await formCluster(lab);
-      const ssh = await startSsh(dir, { source, target }, onEnd);
+      const { ssh, stop } = await startSshServer(dir, { client: source, server: target });
+      onEnd(async () => stop());
       const rounds = Number(values.rounds ?? each.rounds);
       rows.push(...(await measureCase({ lab, source, target, ssh }, { ...each, rounds })));
     });
@@ -74,36 +76,6 @@ async function formCluster(lab: Lab): Promise<void> {
   for (const worker of lab.hosts.slice(1)) {
     await worker.docker("swarm", "join", "--token", token, `${manager.address}:2377`);
   }
-}
-
-/** Starts sshd on the target, and returns the ssh command that logs in there. */
-async function startSsh(
-  dir: string,
-  { source, target }: Pick<Bench, "source" | "target">,
-  onEnd: OnEnd,
-): Promise<string[]> {
-  const key = join(dir, "key");
-  await run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key]);
-  await target.run(["mkdir", "-p", "/run/sshd"]);
-  const asOptions = (options: string[]) => options.map((option) => `-o${option}`);
-  const serverOptions = asOptions([
-    `ListenAddress=${target.address}`,
-    `AuthorizedKeysFile=${key}.pub`,
-    "StrictModes=no",
-    "PidFile=none",
-    "PasswordAuthentication=no",
-  ]);
-  const command = ["/usr/sbin/sshd", "-D", "-f", "/dev/null", "-h", key, ...serverOptions];
-  const server = Bun.spawn(target.enter(command), { stdio: ["ignore", "ignore", "inherit"] });
-  onEnd(async () => server.kill());
-  const clientOptions = asOptions([
-    "BatchMode=yes",
-    "StrictHostKeyChecking=accept-new",
-    `UserKnownHostsFile=${dir}/known_hosts`,
-  ]);
-  const ssh = ["ssh", "-F", "/dev/null", "-i", key, ...clientOptions];
-  await waitFor("sshd", () => source.run([...ssh, target.address, "echo", "ready"]));
-  return ssh;
 }
 
 async function measureCase(bench: Bench, each: Case): Promise<BenchRow[]> {
@@ -232,8 +204,4 @@ function dirOf(host: Host, name: string): Promise<string> {
 function residentMiB(host: Host): number {
   const status = readFileSync(`/proc/${host.pid("agent")}/status`, "utf8");
   return Math.round(Number(/VmRSS:\s+(\d+)/.exec(status)?.[1]) / 1_024);
-}
-
-function median(values: number[]): number {
-  return values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)] ?? 0;
 }

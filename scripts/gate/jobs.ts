@@ -10,7 +10,7 @@ export type Job = Cost & {
 };
 
 /** These count lost requests: a client that gets no CPU for as long as a task drains loses some. */
-const EXCLUSIVE_FILES = ["lossless", "chaos", "upgrade", "engines"].map(
+const EXCLUSIVE_FILES = ["lossless", "chaos", "upgrade", "engines", "deploy-remote"].map(
   (name) => `test/lab/${name}.test.ts`,
 );
 /** Starting a process for each of several hundred short files would take longer than the tests. */

@@ -1,0 +1,252 @@
+/**
+ * Deploys a one-line change with `shoal deploy`, and with build, push and `docker stack deploy` on Docker Swarm. Also
+ * measures the memory that pushing a large image takes. agent/manual/benchmarks.md describes the method.
+ */
+import { statfsSync } from "node:fs";
+import { join } from "node:path";
+import { parseArgs } from "node:util";
+import type { BenchRow } from "../bench.ts";
+import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
+import type { Host } from "../lab/host.ts";
+import { IMAGE } from "../lab/image.ts";
+import { createLab, type Lab } from "../lab/lab.ts";
+import { startRegistry } from "../lab/registry.ts";
+import { importSampleBase, type SampleProject, writeSampleProject } from "../lab/sample-project.ts";
+import { startSshServer } from "../lab/ssh.ts";
+import { allowSwarm } from "../lab/stock-swarm.ts";
+import { median } from "./median.ts";
+import { residentMiB } from "./raft-cluster.ts";
+import { inWorkDir, type OnEnd } from "./workplace.ts";
+
+const NODES = 3;
+const PORT = 8_080;
+const SAMPLE_MS = 20;
+const SLOW = { timeoutMs: LONG_HANG_MS };
+/** The client's engine and spool file, and two nodes' stores, each hold the image. */
+const IMAGE_COPIES = 5;
+/** Host ports work on both sides without IPVS, which Swarm's routing mesh needs. They require stop-first updates. */
+const SERVICE = {
+  ports: [{ target: 80, published: PORT, mode: "host" }],
+  deploy: {
+    replicas: NODES,
+    placement: { max_replicas_per_node: 1 },
+    update_config: { parallelism: 1, order: "stop-first" },
+  },
+};
+
+type Cluster = {
+  lab: Lab;
+  nodes: Host[];
+  /** A host outside the cluster, with its own engine. */
+  client: Host;
+  /** The command prefix that lets the client reach the manager over SSH. */
+  viaSsh: string[];
+};
+type Side = Cluster & {
+  project: SampleProject;
+  deploy(version: string): Promise<unknown>;
+  /** Resolves once the cluster has no update in progress. */
+  settle(): Promise<unknown>;
+};
+
+/** Flags: `--case time|memory`, `--rounds N` (default 5), and `--image-mib N` (default 2048). */
+export async function measureDeploy(flags: readonly string[]): Promise<BenchRow[]> {
+  const { values } = parseArgs({
+    args: flags.filter((flag) => flag !== "--json"),
+    options: {
+      case: { type: "string" },
+      rounds: { type: "string", default: "5" },
+      "image-mib": { type: "string", default: "2048" },
+    },
+  });
+  if (!["time", "memory", undefined].includes(values.case))
+    throw new Error(`Invalid --case "${values.case}": use time or memory`);
+  for (const name of ["rounds", "image-mib"] as const) {
+    if (!/^[1-9]\d*$/.test(values[name]))
+      throw new Error(`Invalid --${name} "${values[name]}": use a positive integer`);
+  }
+  // Each case gets new agents, so that the deployments cannot hide memory growth.
+  return [
+    ...(values.case === "memory"
+      ? []
+      : await inWorkDir((_dir, onEnd) => measureTime(Number(values.rounds), onEnd))),
+    ...(values.case === "time"
+      ? []
+      : await inWorkDir((_dir, onEnd) => measureMemory(Number(values["image-mib"]), onEnd))),
+  ];
+}
+
+async function startCluster(kind: "shoal" | "swarm", onEnd: OnEnd): Promise<Cluster> {
+  const lab = await createLab({ hosts: NODES + 1 });
+  onEnd(() => lab.down());
+  const [nodes, manager, client] = [lab.hosts.slice(0, NODES), lab.host(1), lab.host(NODES + 1)];
+  if (kind === "swarm") await allowSwarm(lab);
+  else await Promise.all(nodes.map((node) => node.startAgent()));
+  const dockerOf = (host: Host) => (kind === "swarm" ? host.engine : host.docker);
+  await dockerOf(manager)("swarm", "init", "--advertise-addr", manager.address);
+  const token = await dockerOf(manager)("swarm", "join-token", "-q", "worker");
+  for (const worker of nodes.slice(1))
+    await dockerOf(worker)("swarm", "join", "--token", token, `${manager.address}:2377`);
+  const { binDir, stop } = await startSshServer(join(lab.dir, "ssh"), { client, server: manager });
+  onEnd(async () => stop());
+  const path = [binDir, join(lab.dir, "bin"), process.env["PATH"]].join(":");
+  return {
+    lab,
+    nodes,
+    client,
+    viaSsh: ["env", `PATH=${path}`, `DOCKER_HOST=ssh://${manager.address}`],
+  };
+}
+
+async function startShoal(onEnd: OnEnd): Promise<Side> {
+  const cluster = await startCluster("shoal", onEnd);
+  const project = writeSampleProject(join(cluster.lab.dir, "shop"), SERVICE);
+  const command = [
+    ...cluster.viaSsh,
+    "shoal",
+    "deploy",
+    "--yes",
+    "-f",
+    join(project.dir, "compose.yaml"),
+  ];
+  return {
+    ...cluster,
+    project,
+    deploy: () => cluster.client.run(command),
+    settle: () => Promise.resolve(),
+  };
+}
+
+async function startSwarm(onEnd: OnEnd): Promise<Side> {
+  const cluster = await startCluster("swarm", onEnd);
+  const { lab, client, viaSsh } = cluster;
+  const { address, user, password } = await startRegistry(lab);
+  await client.run(["docker", "login", "-u", user, "--password-stdin", address], {
+    engine: true,
+    stdin: password,
+  });
+  const project = writeSampleProject(join(lab.dir, "shop"), {
+    ...SERVICE,
+    image: `${address}/web:\${VERSION}`,
+  });
+  const stackDeploy = [
+    "docker",
+    "stack",
+    "deploy",
+    "--detach",
+    "--with-registry-auth",
+    "-c",
+    join(project.dir, "compose.yaml"),
+    "shop",
+  ];
+  const format = "--format={{if .UpdateStatus}}{{.UpdateStatus.State}}{{end}}";
+  return {
+    ...cluster,
+    project,
+    deploy: async (version) => {
+      await client.engine("build", "-t", `${address}/web:${version}`, project.dir);
+      await client.engine("push", `${address}/web:${version}`);
+      await client.run([...viaSsh, `VERSION=${version}`, ...stackDeploy]);
+    },
+    settle: () =>
+      waitFor(
+        "the update",
+        async () =>
+          (await lab.host(1).engine("service", "inspect", format, "shop_web")) !== "updating",
+      ),
+  };
+}
+
+async function measureTime(rounds: number, onEnd: OnEnd): Promise<BenchRow[]> {
+  const sides = [await startShoal(onEnd), await startSwarm(onEnd)].map((side) => ({
+    side,
+    times: [] as number[],
+  }));
+  for (const { side } of sides) {
+    await importSampleBase(side.client, side.lab.dir);
+    await timeDeployment(side, "v0");
+  }
+  for (let round = 1; round <= rounds; round += 1) {
+    for (const { side, times } of round % 2 === 0 ? sides : sides.toReversed())
+      times.push(await timeDeployment(side, `v${round}`));
+  }
+  const [ours = 0, peer = 0] = sides.map(({ times }) => Math.round(median(times)));
+  return [
+    {
+      name: "one-line change, until all tasks serve",
+      unit: "ms",
+      ours,
+      peer,
+      ratio: Math.round((100 * peer) / ours) / 100,
+    },
+  ];
+}
+
+/** Returns the time from the start of the first command until every node has responded with the new version. */
+async function timeDeployment(side: Side, version: string): Promise<number> {
+  side.project.setVersion(version);
+  const urls = side.nodes.map(({ address }) => `http://${address}:${PORT}/`);
+  const probe = [process.execPath, join(import.meta.dir, "deploy-probe.ts"), version, ...urls];
+  const startedAtMs = Date.now();
+  const [servedAtMs] = await Promise.all([side.lab.client.run(probe), side.deploy(version)]);
+  await side.settle();
+  return Number(servedAtMs) - startedAtMs;
+}
+
+async function measureMemory(mib: number, onEnd: OnEnd): Promise<BenchRow[]> {
+  const cluster = await startCluster("shoal", onEnd);
+  const { lab, client, nodes } = cluster;
+  const { bavail, bsize } = statfsSync(lab.dir);
+  const neededBytes = IMAGE_COPIES * mib * 2 ** 20;
+  if (bavail * bsize < neededBytes)
+    throw new Error(`The case "memory" needs ${neededBytes} free bytes in ${lab.dir}`);
+  const script =
+    'cd "$0"; head -c "$1"M /dev/urandom > data; tar -c data | docker import - large; rm data';
+  await client.run(["bash", "-eo", "pipefail", "-c", script, lab.dir, String(mib)], {
+    engine: true,
+    ...SLOW,
+  });
+  // The agents' baseline is taken before any push, so that their growth includes loading the image store.
+  const agentsBefore = nodes.map(agentMiB);
+  const small = await pushAndSample(cluster, IMAGE);
+  const large = await pushAndSample(cluster, "large");
+  const agentGrowths = large.agents.map((peak, index) => peak - (agentsBefore[index] ?? 0));
+  const title = `push of ${mib} MiB`;
+  return [
+    {
+      name: `${title}: client memory growth`,
+      unit: "MiB",
+      ours: Math.round(large.client - small.client),
+    },
+    {
+      name: `${title}: largest agent memory growth`,
+      unit: "MiB",
+      ours: Math.round(Math.max(...agentGrowths)),
+    },
+    { name: `${title}: duration`, unit: "ms", ours: Math.round(large.ms) },
+  ];
+}
+
+/** Returns the peak resident memory of the client and of each agent, in MiB. */
+async function pushAndSample({ client, nodes, viaSsh }: Cluster, image: string) {
+  const startedAtMs = performance.now();
+  // Every wrapper replaces itself with the next command, so the process ID is shoal's.
+  const push = Bun.spawn(client.enter([...viaSsh, "shoal", "image", "push", image]), {
+    stdout: "ignore",
+    stderr: "inherit",
+    timeout: LONG_HANG_MS,
+  });
+  const peaks = { client: 0, agents: nodes.map(agentMiB) };
+  const sampler = setInterval(() => {
+    // An exited process has no memory figure until it is reaped.
+    if (push.exitCode === null) peaks.client = Math.max(peaks.client, residentMiB(push.pid) || 0);
+    peaks.agents = nodes.map((node, index) => Math.max(peaks.agents[index] ?? 0, agentMiB(node)));
+  }, SAMPLE_MS);
+  const code = await push.exited.finally(() => clearInterval(sampler));
+  if (code !== 0) throw new Error(`"shoal image push ${image}" exited with code ${code}`);
+  return { ...peaks, ms: performance.now() - startedAtMs };
+}
+
+function agentMiB(host: Host): number {
+  return residentMiB(host.pid("agent") ?? 0);
+}

@@ -1,0 +1,68 @@
+/**
+ * A Compose project that is built from source: a web server on a base image with the Bun runtime. A response is
+ * `<version>@<container's hostname> <client address>`.
+ */
+import { copyFileSync, mkdirSync, rmSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { run } from "./command.ts";
+import type { Host } from "./host.ts";
+
+export const SAMPLE_BASE = "sample-base:1";
+
+export type SampleProject = {
+  dir: string;
+  /** Changes one line of the source. */
+  setVersion(version: string): void;
+};
+
+/** `web` has the service's keys in addition to `build`. */
+export function writeSampleProject(dir: string, web: object): SampleProject {
+  mkdirSync(join(dir, "src"), { recursive: true });
+  copyFileSync(
+    join(import.meta.dir, "../../test/lab/traffic/server.ts"),
+    join(dir, "src/server.ts"),
+  );
+  writeFileSync(
+    join(dir, "Dockerfile"),
+    `FROM ${SAMPLE_BASE}\nCOPY src /app\nCMD ["/bin/bun", "/app/main.ts"]\n`,
+  );
+  // JSON is valid YAML.
+  writeFileSync(
+    join(dir, "compose.yaml"),
+    JSON.stringify({ services: { web: { build: ".", ...web } } }),
+  );
+  const setVersion = (version: string) =>
+    writeFileSync(
+      join(dir, "src/main.ts"),
+      `process.env.VERSION = "${version}@" + process.env.HOSTNAME;\nawait import("./server.ts");\n`,
+    );
+  setVersion("v1");
+  return { dir, setVersion };
+}
+
+/** Creates the base image in the host's engine, from this machine's Bun and its libraries. */
+export async function importSampleBase(host: Host, workDir: string): Promise<void> {
+  const root = join(workDir, "sample-base");
+  const libraries = (await run(["ldd", process.execPath])).match(/\/\S+/g) ?? [];
+  for (const [from, to] of [
+    [process.execPath, "/bin/bun"] as const,
+    ...libraries.map((path) => [path, path] as const),
+  ]) {
+    mkdirSync(dirname(join(root, to)), { recursive: true });
+    copyFileSync(from, join(root, to));
+  }
+  await host.run(
+    ["bash", "-o", "pipefail", "-c", 'tar -C "$0" -c . | docker import - "$1"', root, SAMPLE_BASE],
+    { engine: true },
+  );
+  rmSync(root, { recursive: true });
+}
+
+/** Returns the containers that responded with this version. `answers` comes from test/lab/traffic/load.ts. */
+export function containersServing(answers: Record<string, number>, version: string): Set<string> {
+  return new Set(
+    Object.keys(answers).flatMap((text) =>
+      text.startsWith(`${version}@`) ? text.split(" ", 1) : [],
+    ),
+  );
+}
