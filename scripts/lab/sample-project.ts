@@ -34,7 +34,7 @@ export function writeSampleProject(dir: string, web: object): SampleProject {
   const setVersion = (version: string) =>
     writeFileSync(
       join(dir, "src/main.ts"),
-      `process.env.VERSION = "${version}@" + process.env.HOSTNAME;\nawait import("./server.ts");\n`,
+      `process.env.VERSION = "${version}@" + process.env.HOSTNAME;\nawait import("/app/server.ts");\n`,
     );
   setVersion("v1");
   return { dir, setVersion };

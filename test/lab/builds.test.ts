@@ -204,12 +204,10 @@ function describeBuilds(title: string, options: LabTestOptions) {
     test("another stack's private image needs credentials, although the engine has it", async () => {
       const { address, user, password } = await startRegistry(lab);
       const image = `${address}/bank:1`;
-      await lab
-        .host(1)
-        .run(["docker", "login", "-u", user, "--password-stdin", address], {
-          engine: true,
-          stdin: password,
-        });
+      await lab.host(1).run(["docker", "login", "-u", user, "--password-stdin", address], {
+        engine: true,
+        stdin: password,
+      });
       await docker("tag", IMAGE, image);
       await docker("push", image);
       const [Dockerfile, job] = [`FROM ${image}`, { foreignImages: [`${address}/bank:2`] }];

@@ -7,7 +7,7 @@ import { pushLocalImage } from "../push/push-image.ts";
 import { type BuildGroup, orderBuilds } from "./build-order.ts";
 import { type BuildOutput, createBuildOutput } from "./build-output.ts";
 import { buildLocally, checkLocalBuild, detectBuildx } from "./local-build.ts";
-import { type LocalDocker, localDocker } from "./local-docker.ts";
+import { type LocalDocker, localDocker } from "../local-docker.ts";
 import { buildOnNode, prepareNodeBuild } from "./node-build.ts";
 import { choosePlatform, clusterPlatforms } from "./platform.ts";
 

@@ -8,7 +8,7 @@ import type { Env } from "../docker-config.ts";
 import { buildCommand, buildKitOnlyKeys, type CommandOptions } from "./build-command.ts";
 import { servicesNeededBy } from "./build-order.ts";
 import type { BuildOutput } from "./build-output.ts";
-import { exitCodeOf, type LocalDocker } from "./local-docker.ts";
+import { exitCodeOf, type LocalDocker } from "../local-docker.ts";
 import { basePlatform } from "./platform.ts";
 
 export type LocalBuilder = { docker: LocalDocker; hasBuildx: boolean };

@@ -14,7 +14,7 @@ import {
   sendImage,
 } from "../../cluster-images/send.ts";
 import { type ApiClient, type CallOptions, textOf } from "../api-client.ts";
-import { exitCodeOf, type LocalDocker, localDocker } from "../build/local-docker.ts";
+import { exitCodeOf, type LocalDocker, localDocker } from "../local-docker.ts";
 import type { Progress } from "../progress.ts";
 
 /** Long enough for the manager to verify a large layer on a slow disk. */

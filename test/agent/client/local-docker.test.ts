@@ -3,7 +3,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { localDocker } from "../../../agent/client/build/local-docker.ts";
+import { localDocker } from "../../../agent/client/local-docker.ts";
 import type { Env } from "../../../agent/client/docker-config.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "shoal-builder-"));

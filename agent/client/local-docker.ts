@@ -1,15 +1,15 @@
 /**
  * Finds the user's own Docker Engine and runs the `docker` CLI against it. DOCKER_HOST and the current context usually
- * select the cluster, so they are followed only to a local socket that is not shoal's (DESIGN.md).
+ * select the cluster, so they are followed only to a local socket that is not shoal's (build/DESIGN.md).
  */
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { homedir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
-import type { Env } from "../docker-config.ts";
-import { dockerEndpoint, LOCAL_SOCKETS } from "../endpoint.ts";
+import { ClusterError, reasonOf } from "../../core/errors.ts";
+import type { Env } from "./docker-config.ts";
+import { dockerEndpoint, LOCAL_SOCKETS } from "./endpoint.ts";
 
 export type LocalDocker = {
   /** The Docker context or address, for messages. */
