@@ -10,12 +10,14 @@ import { join, posix } from "node:path";
 import { Readable } from "node:stream";
 import { pipeline } from "node:stream/promises";
 import { createGunzip, createZstdDecompress } from "node:zlib";
-import { extract, type Header } from "tar-stream";
+import { createTarDecoder } from "modern-tar";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import { chunkDone } from "./chunks.ts";
 import { CONFIG_BYTES_MAX, parseConfig } from "./manifest.ts";
+import { sizeText } from "../../core/size-text.ts";
+import { freeBytes } from "../blobs/store.ts";
 
 const FILES_MAX = 10_000;
 const WRITE_BYTES = 1024 * 1024;
@@ -35,26 +37,32 @@ export type ImageArchive = {
 };
 
 /**
- * Reads an archive of one image. The layers in `skipped` take no space in the spool file.
+ * Reads an archive of one image. The layers in `skipped` take no space in the spool file, which leaves `reserveBytes`
+ * of its disk free.
  * @throws {ClusterError} with code `invalid-argument` if the archive is malformed, or `failed-precondition` if the
  * spool file cannot be written.
  */
 export async function readArchive(
   source: AsyncIterable<Uint8Array>,
-  options: { skipped?: ReadonlySet<string>; spoolDir?: string; onRead?(bytes: number): void } = {},
+  options: {
+    skipped?: ReadonlySet<string>;
+    reserveBytes?: number;
+    onRead?(bytes: number): void;
+  } = {},
 ): Promise<ImageArchive> {
-  const { skipped = new Set(), spoolDir = defaultSpoolDir() } = options;
-  const spool = await openSpool(spoolDir, skipped);
+  const { skipped = new Set(), reserveBytes = 0 } = options;
+  const spool = await openSpool(defaultSpoolDir(), skipped, reserveBytes);
   try {
     const digests = new Map<string, string>();
     let fileCount = 0;
-    await forEachFile(source, options.onRead, async ({ name, type }, body) => {
+    for await (const { header, body } of entriesOf(source, options.onRead)) {
+      const { name, type } = header;
       if (++fileCount > FILES_MAX) throw malformed(`it has more than ${FILES_MAX} files`);
       // In the OCI layout, the name of an uncompressed layer is its digest.
       const isSkipped = skipped.has(`sha256:${posix.basename(name)}`);
       if (type === "file" && !isSkipped) digests.set(posix.normalize(name), await spool.add(body));
-      else for await (const chunk of body) chunkDone((chunk as Buffer).length);
-    });
+      else await body.cancel();
+    }
     const readSmall = async (name: string) => {
       const blob = spool.get(digests.get(posix.normalize(name)) ?? "");
       if (!blob) throw malformed(`it has no file ${JSON.stringify(name)}`);
@@ -72,7 +80,7 @@ export async function readArchive(
     return { config, layers: parseConfig(config).layers, layer: spool.get, close: spool.close };
   } catch (error) {
     await spool.close();
-    throw error;
+    throw error instanceof ClusterError ? error : malformed(reasonOf(error));
   }
 }
 
@@ -85,50 +93,25 @@ function defaultSpoolDir(): string {
   return process.env["TMPDIR"] || !existsSync("/var/tmp") ? tmpdir() : "/var/tmp";
 }
 
-async function forEachFile(
-  source: AsyncIterable<Uint8Array>,
-  onRead: ((bytes: number) => void) | undefined,
-  handle: (header: Header, body: Readable) => Promise<void>,
-): Promise<void> {
-  const tar = extract();
-  const finished = Promise.withResolvers<void>();
-  let failure: unknown;
-  const fail = (error: unknown) => {
-    failure ??= error;
-    finished.resolve();
-  };
-  let handled = Promise.resolve();
-  tar.on("entry", (header, body, next) => {
-    handled = handle(header, body).then(next, fail);
-  });
-  tar.on("error", fail).on("finish", finished.resolve);
-  let wake = () => {};
-  void finished.promise.then(() => wake());
+function entriesOf(source: AsyncIterable<Uint8Array>, onRead?: (bytes: number) => void) {
+  const chunks = source[Symbol.asyncIterator]();
   let readBytes = 0;
-  try {
-    for await (const chunk of source) {
-      readBytes += chunk.length;
+  const input = new ReadableStream<Uint8Array>({
+    pull: async (controller) => {
+      const next = await chunks.next();
+      if (next.done) return controller.close();
+      readBytes += next.value.length;
       onRead?.(readBytes);
-      if (failure === undefined) {
-        await new Promise<void>((resolve) => {
-          wake = resolve;
-          tar.write(Buffer.from(chunk.buffer, chunk.byteOffset, chunk.length), () => resolve());
-        });
-      }
-      if (failure !== undefined) break;
-    }
-    if (failure === undefined) tar.end();
-    await finished.promise;
-    if (failure === undefined) await handled;
-  } finally {
-    tar.destroy();
-  }
-  if (failure === undefined) return;
-  throw failure instanceof ClusterError ? failure : malformed(reasonOf(failure));
+      chunkDone(next.value.length);
+      controller.enqueue(next.value);
+    },
+    cancel: async () => void (await chunks.return?.()),
+  });
+  return input.pipeThrough(createTarDecoder({ strict: true }));
 }
 
 /** Opens one temporary file for all blobs. It is unlinked at once, so that not even a killed process leaves it behind. */
-async function openSpool(parentDir: string, skipped: ReadonlySet<string>) {
+async function openSpool(parentDir: string, skipped: ReadonlySet<string>, reserveBytes: number) {
   const cannotWrite = (cause: unknown): never => {
     const message = `Cannot write the image's layers to a temporary file in ${parentDir}: ${reasonOf(cause)}. Free some space there, or set TMPDIR`;
     throw new ClusterError("failed-precondition", message, { cause });
@@ -142,18 +125,22 @@ async function openSpool(parentDir: string, skipped: ReadonlySet<string>) {
   let end = 0;
   return {
     /** Stores the uncompressed content of a file, and returns its digest. */
-    add: async (body: Readable): Promise<string> => {
+    add: async (body: AsyncIterable<Uint8Array>): Promise<string> => {
       const hash = new Bun.CryptoHasher("sha256");
       let [size, buffered] = [0, 0];
       const flush = async () => {
         hash.update(buffer.subarray(0, buffered));
         await writeAt(file, buffer.subarray(0, buffered), end + size).catch(cannotWrite);
         chunkDone(buffered);
+        if (reserveBytes > 0 && (await freeBytes(parentDir)) < reserveBytes) {
+          cannotWrite(`${sizeText(reserveBytes)} must stay free`);
+        }
         [size, buffered] = [size + buffered, 0];
       };
       for await (const chunk of decompressed(body)) {
         for (let at = 0; at < chunk.length; ) {
-          const copied = chunk.copy(buffer, buffered, at);
+          const copied = Math.min(chunk.length - at, buffer.length - buffered);
+          buffer.set(chunk.subarray(at, at + copied), buffered);
           [at, buffered] = [at + copied, buffered + copied];
           if (buffered === buffer.length) await flush();
         }
@@ -186,15 +173,15 @@ async function writeAt(file: FileHandle, bytes: Uint8Array, position: number): P
 }
 
 /** The containerd image store saves layers as they were pulled or built, usually compressed. */
-async function* decompressed(body: Readable): AsyncGenerator<Buffer> {
-  const chunks = body[Symbol.asyncIterator]() as AsyncIterator<Buffer, undefined>;
+async function* decompressed(body: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  const chunks = body[Symbol.asyncIterator]() as AsyncIterator<Uint8Array, undefined>;
   let head = Buffer.alloc(0);
   while (head.length < ZSTD_MAGIC.length) {
     const { value } = await chunks.next();
     if (!value) break;
     head = Buffer.concat([head, value]);
   }
-  async function* whole(): AsyncGenerator<Buffer> {
+  async function* whole(): AsyncGenerator<Uint8Array> {
     yield head;
     yield* { [Symbol.asyncIterator]: () => chunks };
   }

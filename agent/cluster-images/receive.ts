@@ -115,7 +115,13 @@ async function findBlobs(
   );
   const stored = await confirmStored(deps, [...known.values()], holders);
   if (config && !stored.has(ID)) {
-    await deps.store.upload(owner, { digest: ID, size: config.length, at: 0, bytes: config });
+    const at = Math.min((await deps.store.uploaded(owner, ID)).offset, config.length);
+    await deps.store.upload(owner, {
+      digest: ID,
+      size: config.length,
+      at,
+      bytes: config.subarray(at),
+    });
   }
   const sizes = new Map<string, number>();
   const uploads = new Set<string>();

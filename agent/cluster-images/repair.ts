@@ -69,7 +69,8 @@ export function createRepair(deps: RepairDeps): () => Promise<void> {
     const current = read((view) => view.image(image.id));
     const lost = image.copies.filter((id) => !intact.includes(id));
     const others = current?.copies.filter((id) => !lost.includes(id)) ?? [];
-    if (current) await setCopies(current, [...others, ...copies]);
+    // The new copies come first, so that a node that returns is dropped rather than a verified copy.
+    if (current) await setCopies(current, [...copies, ...others]);
     if (copies.length < Math.min(COPIES, plan.targets.length)) return failures[0]?.message;
     log.info({ image: referenceOf(image), nodes: copies }, "Restored the copies of an image");
     return undefined;

@@ -27,7 +27,8 @@ export type SendOptions = Pick<PushRequest, "Name" | "Stack" | "Keep"> & {
   archive(): AsyncIterable<Uint8Array>;
   /** The result of `docker image inspect`. With it, the archive is not read if the cluster has the image. */
   inspected?: Pick<PushRequest, "ID" | "Layers">;
-  spoolDir?: string;
+  /** The disk space that the temporary copy of the layers must leave free. */
+  reserveBytes?: number;
   onProgress?(text: string, detail?: string): void;
   retryMs?: { min: number; max: number };
 };
@@ -41,7 +42,7 @@ export type SendResult = {
 };
 
 export async function sendImage(target: PushTarget, options: SendOptions): Promise<SendResult> {
-  const { Name, Stack, Keep, inspected, spoolDir, onProgress = () => {} } = options;
+  const { Name, Stack, Keep, inspected, reserveBytes = 0, onProgress = () => {} } = options;
   const sent = { layersSent: 0, bytesSent: 0 };
   const push = async (content: Pick<PushRequest, "ID" | "Layers" | "Config">) => {
     for (;;) {
@@ -55,7 +56,7 @@ export async function sendImage(target: PushTarget, options: SendOptions): Promi
   const read = (skipped: ReadonlySet<string>) =>
     readArchive(options.archive(), {
       skipped,
-      ...(spoolDir === undefined ? {} : { spoolDir }),
+      reserveBytes,
       onRead: (bytes) => onProgress("reading the image", sizeText(bytes)),
     });
 

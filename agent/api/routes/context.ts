@@ -12,6 +12,7 @@ import { authorizeActions } from "../authz/write-policy.ts";
 import { asControlError } from "../../specs/request/problem.ts";
 import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 import { imageUseActions } from "./image-use.ts";
+import { clusterLevel, DEPLOYMENTS_LEVEL } from "../../../core/store/levels.ts";
 
 export type ApiContext = {
   deps: ApiDeps;
@@ -37,9 +38,11 @@ export function registryAuth(c: Context): string | undefined {
  */
 export async function propose(context: ApiContext, actions: StoreAction[]): Promise<void> {
   await authorize(context, actions);
+  const uses = imageUseActions(actions, context.deps.nowMs());
+  // An older manager accepts any reference, and could not apply a change to an image.
+  const hasImages = uses.length > 0 && (await context.deps.read(clusterLevel)) >= DEPLOYMENTS_LEVEL;
   try {
-    const all = [...actions, ...imageUseActions(actions, context.deps.nowMs())];
-    await context.deps.propose(all, currentCaller()?.name);
+    await context.deps.propose(hasImages ? [...actions, ...uses] : actions, currentCaller()?.name);
   } catch (error) {
     throw asControlError(error);
   }

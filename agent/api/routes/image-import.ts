@@ -7,6 +7,7 @@ import { isVisibleImage } from "../authz/image-ownership.ts";
 import { currentCaller, requireStackInScope } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
 import { planAndPropose } from "./stack-deploy.ts";
+import { RESERVE_BYTES } from "../../cluster-images/store.ts";
 
 /**
  * Returns the receiving side of a push to `stack`.
@@ -52,5 +53,11 @@ export async function importImage(
   options: { archive: () => AsyncIterable<Uint8Array>; name: string; stack?: string },
 ): Promise<SendResult> {
   const { archive, name: Name, stack: Stack } = options;
-  return sendImage(await pushTarget(context, Stack), { archive, Name, Stack, Keep: false });
+  return sendImage(await pushTarget(context, Stack), {
+    archive,
+    Name,
+    Stack,
+    Keep: false,
+    reserveBytes: RESERVE_BYTES,
+  });
 }

@@ -79,11 +79,14 @@ export function resolveServiceImage(
     },
     needsRegistry,
   });
-  const named = resolveName(images, name, spec.Labels?.[STACK_LABEL]);
+  const stack = spec.Labels?.[STACK_LABEL];
+  const named = resolveName(images, name, stack);
   if (digest === undefined) return withImage(named ?? written);
   const pinned = images.find(({ id }) => digest === `sha256:${id}`);
   if (!pinned || parseClusterReference(written)) return withImage(written);
-  const isFromTag = /:[^/]+$/.test(name) && matchingTag(pinned, name) !== undefined;
+  // Another stack can move its tag at any moment, so its digest is never taken for a deliberate choice.
+  const isForeign = pinned.stack !== undefined && pinned.stack !== stack;
+  const isFromTag = /:[^/]+$/.test(name) && (isForeign || matchingTag(pinned, name) !== undefined);
   if (!isFromTag) return withImage(referenceOf(pinned));
   return withImage(named ?? name, named === undefined);
 }

@@ -16,6 +16,7 @@ import consolePage from "../../manual/console.md" with { type: "text" };
 import containerOptions from "../../manual/container-options.md" with { type: "text" };
 import features from "../../manual/features.md" with { type: "text" };
 import files from "../../manual/files.md" with { type: "text" };
+import images from "../../manual/images.md" with { type: "text" };
 import install from "../../manual/install.md" with { type: "text" };
 import jobs from "../../manual/jobs.md" with { type: "text" };
 import labels from "../../manual/labels.md" with { type: "text" };
@@ -47,6 +48,7 @@ export const PAGES: Record<Topic, string> = {
   stacks,
   builds,
   canary,
+  images,
   stateful,
   volumes,
   jobs,

@@ -9,6 +9,7 @@ export const TOPICS = [
   "stacks",
   "builds",
   "canary",
+  "images",
   "stateful",
   "volumes",
   "backups",

@@ -173,7 +173,9 @@ async function request(
     const response = await fetch(`https://127.0.0.1:${port}${path}`, {
       method,
       headers: { "content-type": "application/json" },
-      ...(body === undefined ? {} : { body: JSON.stringify(body) }),
+      ...(body === undefined
+        ? {}
+        : { body: body instanceof Uint8Array ? Buffer.from(body) : JSON.stringify(body) }),
       tls: { ca, cert, key },
     });
     return { status: response.status, text: await response.text() };
@@ -235,6 +237,23 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
     ...(owner === "loner" ? {} : { stack: owner }),
     locks: [],
     fenced: [],
+  });
+  const blob = { digest: `sha256:${container.id}`, size: 1 };
+  cluster.ports.rows.put("image", {
+    id: container.id,
+    version: 1,
+    createdAtMs: 1,
+    updatedAtMs: 1,
+    // An image without a stack would be visible to all users.
+    stack: owner,
+    tags: [`${owner}_image:latest`],
+    repository: `${owner}_image`,
+    isKept: true,
+    architecture: "amd64",
+    config: blob,
+    layers: [blob],
+    copies: [NODE_ID],
+    usedAtMs: 1,
   });
   const old = { nodeId: "removed", name: `${owner}_old` };
   cluster.ports.rows.put("volume", {

@@ -23,6 +23,7 @@ import { DOCKER_ROUTES } from "./docker-routes.ts";
 import { serviceSpec } from "./lab.ts";
 
 const ROLES: readonly Access[] = ["look", "run", "steer", "all"];
+const DIGEST = `sha256:${"0".repeat(64)}`;
 
 /**
  * How a route treats a stack-scoped user:
@@ -46,7 +47,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,HEAD /_ping",
       "GET /{version,info,events,nodes,nodes/:id,services,tasks,networks,containers/json}",
       "GET /shoal/v1/{access,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
-      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,volumes}",
+      "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,images,volumes}",
     ],
   ],
   [
@@ -81,7 +82,7 @@ const RULES: [Access, Kind, string[]][] = [
       "POST,DELETE /shoal/v1/services/:id/slots/:id",
       "POST /shoal/v1/operations/:id/cancel",
       "POST /shoal/v1/backups/:id{,/restore}",
-      "DELETE /shoal/v1/volumes/:id",
+      "DELETE /shoal/v1/{volumes/:id,images}",
       "POST /shoal/v1/{volumes/:id,services/:id/slots/:id}/move",
     ],
   ],
@@ -101,6 +102,8 @@ const RULES: [Access, Kind, string[]][] = [
     "claim",
     [
       "POST /{services,networks,secrets,configs}/create",
+      "POST /shoal/v1/images",
+      "PUT /shoal/v1/images/layers/:id",
       "POST /shoal/v1/stacks/:id/builds",
       "GET,PUT,DELETE /shoal/v1/stacks/:id",
       "GET /shoal/v1/stacks/:id/revisions/:id",
@@ -196,6 +199,7 @@ function parametersOf(path: string, owner: string): string[] {
     why: [`${owner}_web`],
     backups: [`${owner}_web`],
     operations: [`${owner}_operation`],
+    layers: [DIGEST],
     volumes: [`${owner}_old`],
     tasks: [`${owner}_task`],
     networks: [`${owner}_net`],
@@ -232,6 +236,9 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
   if (route === "POST /nodes/:id/update")
     return update(rows.node("node2"), rows.node("node2")?.spec);
   if (route === "DELETE /shoal/v1/volumes/:id") return { path: `${path}?node=h9&force=1` };
+  if (route === "DELETE /shoal/v1/images") return { path: `${path}?name=${owner}_image` };
+  if (route === "PUT /shoal/v1/images/layers/:id")
+    return { path: `${path}?stack=${owner}&size=9&offset=0`, body: {} };
   if (route.endsWith("/move"))
     return { path: path.replace("_old/", "_data/"), body: { Node: "node3" } };
   if (route === "GET /networks/:id") return { path: `${path}?verbose=true` };
@@ -241,6 +248,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
     "POST /networks/create": { Name, Labels, Driver: "overlay" },
     "POST /secrets/create": { Name, Labels, Data: "eA==" },
     "POST /configs/create": { Name, Labels, Data: "eA==" },
+    "POST /shoal/v1/images": { Name: "web", Stack: owner, ID: DIGEST, Layers: [] },
     "PUT /shoal/v1/stacks/:id": stackBody(),
     "POST /shoal/v1/backups/:id/restore": { Slot: "1" },
     "POST /shoal/v1/stacks/:id/plan": stackBody(),

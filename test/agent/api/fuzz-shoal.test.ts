@@ -10,6 +10,7 @@ import { type Call, createFuzzInput, expectRefusal, send, storedBy } from "./fuz
 import { type ApiLab, at, createLab } from "./lab.ts";
 
 const CASES = Number(process.env["SHOAL_FUZZ_CASES"] ?? 1_200);
+const DIGEST = `sha256:${"0".repeat(64)}`;
 const MIB = 1024 * 1024;
 
 let lab: ApiLab;
@@ -327,6 +328,21 @@ const hostile: (() => Call)[] = [
     path: `/shoal/v1/services/db/slots/${encodeURIComponent(pick(BAD_NUMBERS))}/${pick(["stop", "start", "move"])}`,
     body: asJson({ Node: "alpha" }),
   }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/images",
+    body: pick([
+      badText(),
+      input.wrongField({ Name: "web", ID: DIGEST, Layers: [DIGEST], Config: "e30=" }),
+      asJson({ Name: `X ${oddName()}`, ID: DIGEST, Layers: [] }),
+    ]),
+  }),
+  () => ({
+    method: "PUT",
+    path: `/shoal/v1/images/layers/${pick([`${oddName()}?size=1&offset=0`, `${DIGEST}?size=x${encodeURIComponent(pick(BAD_NUMBERS))}&offset=0`, `${DIGEST}?size=9&offset=0&encoding=zstd`, `${DIGEST}?size=1&offset=0`])}`,
+    body: "no layer",
+  }),
+  () => ({ method: "DELETE", path: `/shoal/v1/images?name=${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/operations/x${oddName()}` }),
   () => ({ method: "POST", path: `/shoal/v1/operations/x${oddName()}/cancel` }),
   () => ({
