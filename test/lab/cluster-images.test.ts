@@ -6,8 +6,9 @@ import { beforeAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { ImageInfo } from "../../agent/api/routes/images.ts";
-import { fullTest } from "../fixtures/full.ts";
+import { fullTest, IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
+import { newestEngine } from "./newest-engine.ts";
 
 const MIB = 1024 * 1024;
 const LONG = { timeoutMs: 900_000 };
@@ -186,3 +187,50 @@ describeLab("cluster images", { agents: true, hosts: 4 }, (made) => {
     );
   });
 });
+
+const newest = IS_FULL ? await newestEngine() : {};
+
+describeLab(
+  "cluster images on the newest engine",
+  { hosts: 2, isFullOnly: true, ...newest },
+  (made) => {
+    test("images move between the containerd image store and the classic one, and keep their ID", async () => {
+      [lab, manager] = [made(), 1];
+      const [containerd, classic] = [lab.host(1), lab.host(2)];
+      await containerd.stopDockerd();
+      await containerd.startDockerd({
+        features: { "containerd-snapshotter": true },
+        "storage-driver": "overlayfs",
+      });
+      await containerd.engine("load", "-i", join(lab.dir, "image.tar"));
+      for (const host of lab.hosts) await host.startAgent();
+      await formSwarm(lab, "manager");
+      const { Reference } = await push("lab:2");
+      await waitFor(
+        "h2 to be a manager",
+        async () => (await classic.tryRun(["docker", "node", "ls"])).code === 0,
+      );
+      manager = 2;
+      expect(await push("lab:2")).toMatchObject({ Reference, LayersSent: 0 });
+      for (const [builder, runner] of [
+        [1, 2],
+        [2, 1],
+      ] as const) {
+        manager = builder;
+        const name = `from${builder}`;
+        await build(name, name);
+        await push(name);
+        await docker(
+          "service",
+          "create",
+          "-d",
+          `--name=${name}`,
+          `--constraint=node.hostname==h${runner}`,
+          name,
+        );
+        await expectVersion(runner, name, name);
+        expect(await lab.host(runner).engine("images", "--digests")).not.toContain("127.0.0.1");
+      }
+    });
+  },
+);
