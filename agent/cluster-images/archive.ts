@@ -61,7 +61,8 @@ export async function readArchive(
       // In the OCI layout, the name of an uncompressed layer is its digest.
       const isSkipped = skipped.has(`sha256:${posix.basename(name)}`);
       if (type === "file" && !isSkipped) digests.set(posix.normalize(name), await spool.add(body));
-      else await body.cancel();
+      // Do not cancel the body: the decoder would drop the next file's body if it has already reached that file.
+      else await body.pipeTo(new WritableStream());
     }
     const readSmall = async (name: string) => {
       const blob = spool.get(digests.get(posix.normalize(name)) ?? "");
@@ -110,7 +111,7 @@ function entriesOf(source: AsyncIterable<Uint8Array>, onRead?: (bytes: number) =
   return input.pipeThrough(createTarDecoder({ strict: true }));
 }
 
-/** Opens one temporary file for all blobs. It is unlinked at once, so that not even a killed process leaves it behind. */
+/** Opens one temporary file for all blobs. It is unlinked at once, so that a killed process leaves nothing. */
 async function openSpool(parentDir: string, skipped: ReadonlySet<string>, reserveBytes: number) {
   const cannotWrite = (cause: unknown): never => {
     const message = `Cannot write the image's layers to a temporary file in ${parentDir}: ${reasonOf(cause)}. Free some space there, or set TMPDIR`;

@@ -14,7 +14,7 @@ import type { ImageStore } from "./store.ts";
 
 export const IMAGES_MAX = 2_000;
 export const TAGS_MAX = 100;
-/** A request waits this long for the copies. The sender then asks again, so that no connection stays silent for long. */
+/** A request waits this long for the copies. The sender then asks again, which keeps the connection active. */
 const WAIT_MS = 2_000;
 /** How long a failure waits for the sender's next request. */
 const FAILURE_KEPT_MS = 5_000;
@@ -145,7 +145,7 @@ async function findBlobs(
   return { content, uploads };
 }
 
-/** Returns the digests of the blobs that a node really has. The records may be outdated, for example after a restore. */
+/** Returns the digests of the blobs that a node really has. A record may be outdated, as after a restore. */
 async function confirmStored(
   { selfId, holderOf }: CopyDeps,
   blobs: ImageBlob[],

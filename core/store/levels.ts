@@ -9,7 +9,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
- * | 3 | unreleased | Attachment updates, standby tasks, volumes, operations, images, canaries; engine outages and `hasExited` |
+ * | 3 | unreleased | Attachment updates, standbys, volumes, operations, images, canaries, outages, `hasExited` |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */

@@ -1,6 +1,6 @@
 /**
- * Images without a registry, on real engines. Images are built on h1, which starts as the only manager, with the workers
- * h2 and h3. The tests build on each other.
+ * Images without a registry, on real engines. Images are built on h1, which starts as the only manager, with the
+ * workers h2 and h3. The tests build on each other.
  */
 import { beforeAll, expect, test } from "bun:test";
 import { readFileSync, writeFileSync } from "node:fs";

@@ -1,4 +1,4 @@
-/** Connects the image store (../../cluster-images) to this node. It is imported when the node first handles an image. */
+/** Connects the image store (../../cluster-images) to this node. It is imported on first use. */
 import type { Socket } from "node:net";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";

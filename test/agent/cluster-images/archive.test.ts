@@ -111,3 +111,18 @@ test("names are normalized as in Docker, and reserved names are refused", () => 
   for (const name of invalid)
     expect(() => requireTag(name), name).toThrow("Cannot store an image as");
 });
+
+test("skipping a small layer does not affect the file after it", async () => {
+  const small = Array.from({ length: 40 }, (_, index) => randomLayer(100 + index * 300));
+  const skipped = new Set(small.filter((_, index) => index % 2 === 0).map(digestOf));
+  for (const chunkBytes of [512, 4_099, 1e6]) {
+    const archive = await readArchive(inChunks(saved(makeImage(small), "oci"), chunkBytes), {
+      skipped,
+    });
+    const sizes = small.map((layer) => archive.layer(digestOf(layer))?.size);
+    await archive.close();
+    expect(sizes).toEqual(
+      small.map((layer, index) => (index % 2 === 0 ? undefined : layer.length)),
+    );
+  }
+});
