@@ -7,7 +7,6 @@ import type { Service } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { hostnameOf, nameOf } from "../../../core/scheduler/home.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
-import type { ClusterView } from "../../../core/store/view.ts";
 import { scopeDeniedMessage } from "../../specs/access.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { findNode } from "../../specs/request/lookup.ts";

@@ -8,7 +8,7 @@ import type { EndpointFlags } from "../endpoint.ts";
 import { TOPICS } from "./topics.ts";
 
 /** How long the shell waits for names from the cluster. An SSH login must fit into it. */
-const LOOKUP_TIMEOUT_MS = 2_000;
+const LOOKUP_TIMEOUT_MS = 3_000;
 /** Other names are not offered, because bash inserts them into the command line unquoted. */
 const SAFE_NAME = /^\w[\w.-]*$/;
 

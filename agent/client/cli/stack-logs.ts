@@ -44,7 +44,7 @@ export async function printStackLogs(
 }
 
 /** Returns a formatter that pads each prefix to the longest one so far. */
-export function createLineFormat({ timestamps }: LogFlags): (line: StackLogLine) => string {
+function createLineFormat({ timestamps }: LogFlags): (line: StackLogLine) => string {
   let width = 0;
   return ({ Time, Task, Node, Text }) => {
     const prefix = plainLine(Task.endsWith(`.${Node}`) ? Task : `${Task}@${Node}`);
