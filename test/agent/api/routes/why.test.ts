@@ -272,3 +272,31 @@ test("a service is healthy if its tasks run and none has failed recently", () =>
   ]);
   expect(report("none").isHealthy).toBe(true);
 });
+
+test("a job is healthy unless its run has failed, is retrying or cannot be scheduled", () => {
+  const job = aService("job", { job: { max: 1, total: 1 }, restart: { Condition: "none" } });
+  const isHealthy = (...overrides: NonNullable<Parameters<typeof aTask>[1]>[]) => {
+    const own = overrides.map((over, at) =>
+      aTask(job, {
+        id: `t${at}`,
+        nodeId: "n1",
+        jobIteration: 0,
+        desiredState: "complete",
+        ...over,
+      }),
+    );
+    return whyReport(aState({ nodes, services: [job], tasks: own }).view, "job", START_MS)
+      .isHealthy;
+  };
+  const failure = { state: "failed", desiredState: "shutdown" } as const;
+  expect([isHealthy(), isHealthy({}), isHealthy(failure, { state: "complete" })]).toEqual([
+    true,
+    true,
+    true,
+  ]);
+  expect([isHealthy(failure), isHealthy(failure, {}), isHealthy(wait)]).toEqual([
+    false,
+    false,
+    false,
+  ]);
+});
