@@ -130,8 +130,6 @@ if (values.seed !== undefined) {
   if (values.share) {
     const [step, offset] = values.share.split("/").map(Number);
     await Bun.write(Bun.stdout, JSON.stringify(runShare(range, step ?? 1, offset ?? 0)));
-    // Some seeds leave work pending after the simulation, which would keep this process alive.
-    process.exit(0);
   } else {
     const all = await runAll(range, Number(values.processes));
     console.log(JSON.stringify(all.totals));

@@ -23,10 +23,13 @@ export function ensureVolume(host: SimHost, name: string): SimVolume {
   return host.volumes.getOrInsert(name, { rows: [] });
 }
 
-/** Returns the response to the engine's GET /volumes. */
+/**
+ * Returns the response to the engine's GET /volumes. The volumes have no mount point, because the reporter would open
+ * it, and real I/O completes only after the simulation has ended.
+ */
 export function volumeListing(host: SimHost) {
   const names = [...host.volumes.keys()];
-  return { Volumes: names.map((Name) => ({ Name, Driver: "local", Mountpoint: `/${Name}` })) };
+  return { Volumes: names.map((Name) => ({ Name, Driver: "local", Mountpoint: "" })) };
 }
 
 /** Returns the calls that the leader `self` makes to other nodes in `term`, with the guards of the real nodes. */
