@@ -163,6 +163,15 @@ export function isUpdateUnfinished({ updateStatus }: Service): boolean {
   return state !== undefined && state !== "completed" && state !== "rollback_completed";
 }
 
+/** Reports whether the task has the spec of the current update, which scaling and labelling do not change. */
+export function isOfUpdate(
+  { specVersion, updateStatus }: Service,
+  task: { specVersion: RaftIndex },
+): boolean {
+  const first = updateStatus?.firstSpecVersion ?? specVersion;
+  return task.specVersion >= first && task.specVersion <= specVersion;
+}
+
 /** Returns the last version that converged, or undefined if that is the current version or there is none. */
 export function convergedVersionOf({
   lastConverged,

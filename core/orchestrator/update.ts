@@ -29,6 +29,7 @@ import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
 import {
+  isOfUpdate,
   isUpdateActive,
   rollbackSpecOf,
   type Service,
@@ -344,12 +345,6 @@ function settingsOf(service: Service): Settings {
     order: isHighestFirst ? "stop-first" : (config.Order ?? "stop-first"),
     isHighestFirst,
   };
-}
-
-/** Reports whether the task was created since the current update started. */
-function isOfUpdate({ specVersion, updateStatus }: Service, task: Task): boolean {
-  const first = updateStatus?.firstSpecVersion ?? specVersion;
-  return task.specVersion >= first && task.specVersion <= specVersion;
 }
 
 function classify(draft: PlanDraft, service: Service, slot: Slot, moves?: Moves): Progress {

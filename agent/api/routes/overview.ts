@@ -3,7 +3,7 @@
  */
 import { engineOutageOf } from "../../../core/objects/engine-outage.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
-import { isJob, modeOf, type Service } from "../../../core/objects/service.ts";
+import { isJob, isOfUpdate, modeOf, type Service } from "../../../core/objects/service.ts";
 import { isStateful } from "../../../core/objects/stateful.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { isTaskDead, shownSlot, type Task } from "../../../core/objects/task.ts";
@@ -143,14 +143,14 @@ function summarizeService(
 }
 
 function summarizeUpdate(
-  { updateStatus, specVersion }: Service,
+  service: Service,
   tasks: readonly Task[],
   total: number,
   nameOf: (task: Task) => string,
 ): OverviewUpdate | undefined {
-  if (!updateStatus) return undefined;
-  const { state, message, startedAtMs } = updateStatus;
-  const newTasks = tasks.filter((task) => task.specVersion === specVersion);
+  if (!service.updateStatus) return undefined;
+  const { state, message, startedAtMs } = service.updateStatus;
+  const newTasks = tasks.filter((task) => isOfUpdate(service, task));
   const updated = newTasks.filter(
     (task) => task.status.state === "running" && shouldRun(task),
   ).length;
