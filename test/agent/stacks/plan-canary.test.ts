@@ -1,5 +1,6 @@
 /** Canary deployments through the API, with the real planners and simulated nodes. */
 import { afterEach, beforeEach, expect, test } from "bun:test";
+import { authorizeActions } from "../../../agent/api/authz/write-policy.ts";
 import type { PlanResponse } from "../../../agent/api/routes/stack-responses.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import { isCanaryWaiting } from "../../../core/orchestrator/canary.ts";
@@ -179,6 +180,19 @@ test("the plan token depends on the canary's size", async () => {
     );
   }
   expect(tokens.size).toBe(3);
+});
+
+test("a deployer who is limited to the stack may start and promote its canary", async () => {
+  const caller = { name: "ci", access: "steer", stacks: ["shop"] } as const;
+  const { ports } = lab;
+  const { propose } = ports;
+  ports.propose = (actions) => {
+    authorizeActions(ports.rows, actions, caller);
+    return propose(actions);
+  };
+  await startCanary();
+  expect((await lab.call("POST", `${STACK}/promote`)).status).toBe(200);
+  expect(service().canary).toBeUndefined();
 });
 
 test("a canary needs feature level 3", async () => {
