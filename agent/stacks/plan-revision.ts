@@ -1,6 +1,7 @@
 /** Plans the change to the stack object: a new revision, or another deployment of the current one. */
 import { ClusterError } from "../../core/errors.ts";
 import {
+  isSameVersion,
   STACK_LENGTH_MAX,
   type Stack,
   type StackRevision,
@@ -20,14 +21,8 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
   );
   const supervision = supervisionOf(view, draft.deployment.supervision);
   const current = stack?.revisions.at(-1);
-  // An image that was not resolved is recorded only if the service already had it.
-  const imagesOf = (pinned: Record<string, string> = {}) =>
-    model.services.map(
-      ({ Name, TaskTemplate }) => pinned[Name] ?? TaskTemplate.ContainerSpec.Image,
-    );
   const isSame =
-    JSON.stringify([current?.files, current?.model, imagesOf(current?.images)]) ===
-    JSON.stringify([files, model, imagesOf(images)]);
+    current && Bun.deepEquals(current.files, files) && isSameVersion(current, { model, images });
   if (stack && current && isSame) {
     if (supervision) planRepetition(draft, stack, current, supervision);
     return current.number;

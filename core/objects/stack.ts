@@ -124,8 +124,19 @@ function isGood({ hasConverged, outcome }: StackRevision): boolean {
 }
 
 /** Reports whether two revisions run the same services. Their files may differ, for example in comments. */
-export function isSameVersion(a: StackRevision, b: StackRevision): boolean {
-  return JSON.stringify([a.model, a.images]) === JSON.stringify([b.model, b.images]);
+export function isSameVersion(
+  a: Pick<StackRevision, "model" | "images">,
+  b: Pick<StackRevision, "model" | "images">,
+): boolean {
+  // An image that was not resolved is recorded only if the service already had it.
+  const textOf = ({ model, images }: typeof a) =>
+    JSON.stringify([
+      model,
+      model.services.map(
+        ({ Name, TaskTemplate }) => images[Name] ?? TaskTemplate.ContainerSpec.Image,
+      ),
+    ]);
+  return textOf(a) === textOf(b);
 }
 
 /** Returns the newest revision that has converged, which may be the current one. */

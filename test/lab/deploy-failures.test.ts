@@ -51,8 +51,11 @@ const shoal = (...args: string[]) => [
   DEFAULT_BINARY,
   ...args,
 ];
+/** One case uses `shoal stack deploy`, which shares the supervision. */
 const deployCommand = (stack: Stack, path: string) =>
-  shoal("stack", "deploy", stack, "-c", path, "--rollback-on-failure", "--resolve-image", "never");
+  stack === "first"
+    ? shoal("stack", "deploy", stack, "-c", path, "--rollback-on-failure")
+    : shoal("deploy", "--yes", "-p", stack, "-f", path);
 const deploy = (stack: Stack, version: string, changes?: Services) =>
   lab.client.tryRun(deployCommand(stack, writeProject(stack, version, changes)));
 const show = async (stack: Stack) =>
