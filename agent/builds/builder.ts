@@ -11,8 +11,8 @@ import { readBuildRequest } from "./request.ts";
 
 const BUILDS_MAX = 4;
 const BUILD_TIMEOUT_MS = 3_600_000;
-/** Clients and proxies close a connection that is silent for minutes, as a compiler can be. */
-const KEEPALIVE_MS = 15_000;
+/** Only a write reveals that a TLS client has gone. It also keeps the connection open while a step is silent. */
+const KEEPALIVE_MS = 2_000;
 const SWEEP_INTERVAL_MS = 3_600_000;
 /** The build waits for a client that is this many events behind. */
 const EVENTS_BUFFERED_MAX = 64;

@@ -1,5 +1,6 @@
 /** Writes a tar archive at the pace of its reader. */
 import { createTarPacker, type TarHeader } from "modern-tar";
+import { chunkDone } from "../cluster-images/chunks.ts";
 
 type Sequence<T> = AsyncIterable<T> | Iterable<T>;
 
@@ -19,17 +20,26 @@ export function packTar(
   onError: (error: unknown) => void,
 ): ReadableStream<Uint8Array> {
   const { readable, controller } = createTarPacker();
+  // A server that refuses the request cancels the archive. That error must not hide the server's response.
+  async function* reported<T>(source: Sequence<T>): AsyncGenerator<T> {
+    try {
+      for await (const item of source) yield item;
+    } catch (error) {
+      onError(error);
+      throw error;
+    }
+  }
   const write = async () => {
-    for await (const { header, body } of entries) {
+    for await (const { header, body } of reported(entries)) {
       const writer = controller.add(header).getWriter();
-      for await (const chunk of body) await writer.write(chunk);
+      for await (const chunk of reported(body)) {
+        await writer.write(chunk);
+        chunkDone(chunk.length);
+      }
       await writer.close();
     }
     controller.finalize();
   };
-  write().catch((error: unknown) => {
-    onError(error);
-    controller.error(error);
-  });
+  write().catch((error: unknown) => controller.error(error));
   return readable;
 }

@@ -181,6 +181,33 @@ function describeBuilds(title: string, options: LabTestOptions) {
       await lab.host(1).docker("node", "update", "--availability=active", "h1");
     });
 
+    test("the client shows a refusal that arrives during the upload, and killing it stops the step", async () => {
+      const dir = contextWith({
+        "compose.yaml": JSON.stringify({ name: "shop", services: { web: { build: "." } } }),
+        Dockerfile: `FROM ${IMAGE}\nADD http://h1/ /a`,
+        large: "x".repeat(30_000_000),
+      });
+      const deploy = [
+        "env",
+        "-i",
+        "-C",
+        dir,
+        ...deployer,
+        join(lab.dir, "bin/shoal"),
+        "deploy",
+        "--yes",
+      ];
+      expect((await lab.client.tryRun(deploy)).stderr).toContain(
+        "Dockerfile line 2: ADD with a URL",
+      );
+      writeFileSync(join(dir, "Dockerfile"), `FROM ${IMAGE}\nRUN sleep 1000`);
+      const client = Bun.spawn(lab.client.enter(deploy), { stdio: ["ignore", "ignore", "ignore"] });
+      await waitFor("the step", async () =>
+        (await docker("ps", "--no-trunc")).includes("sleep 1000"),
+      ).finally(() => client.kill("SIGKILL"));
+      await waitFor("the step to stop", async () => (await docker("ps", "-aq")) === "");
+    });
+
     test("a deployer cannot build on an ID, another stack's cache, or an image with triggers", async () => {
       const id = await build(RANDOM_STEP, { stack: "bank" });
       const [cacheTag] = JSON.parse(

@@ -2,6 +2,7 @@
 import { existsSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { sizeText } from "../../../core/size-text.ts";
 import { imagesOf, NEEDS_BUILDKIT, parseDockerfile } from "../../builds/dockerfile.ts";
 import type { BuildEvent, BuildResult, NodeBuildRequest } from "../../builds/protocol.ts";
 import { packTar } from "../../builds/tar.ts";
@@ -86,7 +87,7 @@ export async function buildOnNode(
 ): Promise<BuildResult> {
   let sent = 0;
   const onRead = (bytes: number) =>
-    output.status("sending the build context", `${((sent += bytes) / 1e6).toFixed(1)} MB`);
+    output.status("sending the build context", sizeText((sent += bytes)));
   const abort = new AbortController();
   const onError = (error: unknown) =>
     abort.abort(invalid(`cannot send the build context: ${reasonOf(error)}`));
