@@ -9,6 +9,7 @@ import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import builds from "../../manual/builds.md" with { type: "text" };
 import canary from "../../manual/canary.md" with { type: "text" };
+import deploy from "../../manual/deploy.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
@@ -48,6 +49,7 @@ export const PAGES: Record<Topic, string> = {
   stacks,
   builds,
   canary,
+  deploy,
   images,
   stateful,
   volumes,

@@ -5,6 +5,7 @@ export const TOPICS = [
   "upgrade",
   "reboots",
   "maintenance",
+  "deploy",
   "services",
   "stacks",
   "builds",

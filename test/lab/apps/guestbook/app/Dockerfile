@@ -1,0 +1,2 @@
+FROM localhost/debian:1
+COPY . /app
