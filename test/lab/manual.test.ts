@@ -28,7 +28,10 @@ const NOT_RUN = new Map([
   ["docker swarm init --force-new-cluster", "test/lab/cluster.test.ts"],
   ["docker context create prod", "needs another machine: test/lab/remote-cli.test.ts"],
   ["export DOCKER_HOST=ssh://root@m1", "needs another machine: test/lab/deploy-remote.test.ts"],
-  ["export DOCKER_HOST=tcp://m1:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=./client-ci", "test/lab/deploy-remote.test.ts"],
+  [
+    "export DOCKER_HOST=tcp://m1:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH=./client-ci",
+    "test/lab/deploy-remote.test.ts",
+  ],
   ["shoal ui", "runs until it is stopped: test/lab/console.test.ts"],
   ["docker service update --label-add shoal.max-un", "test/lab/maintenance-etcd.test.ts"],
   ["shoal deploy --canary 1", "needs two versions of a stack: test/lab/canary.test.ts"],

@@ -77,9 +77,19 @@ function sampleOf(
     service.State === "starting" &&
     finished.every((task) => task.JobIteration === undefined) &&
     finished.length >= Math.max(1, service.Desired, newest.length);
+  // They report the same for a service whose task has failed and will not be restarted.
+  const isDead =
+    service.State === "starting" &&
+    newest.some(
+      (task) =>
+        hasFailed(task) &&
+        !exitedBefore.has(task.ID) &&
+        task.JobIteration === undefined &&
+        task.Spec.RestartPolicy?.Condition === "none",
+    );
   return {
     name: service.Name,
-    state: isDone ? "completed" : service.State,
+    state: isDone ? "completed" : isDead ? "failed" : service.State,
     reason: service.Reason,
     running: service.Running,
     desired: service.Desired,
