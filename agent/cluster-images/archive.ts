@@ -118,9 +118,12 @@ async function openSpool(parentDir: string, skipped: ReadonlySet<string>, reserv
     throw new ClusterError("failed-precondition", message, { cause });
   };
   const dir = await mkdtemp(join(parentDir, "shoal-image-")).catch(cannotWrite);
-  const file = await open(join(dir, "spool"), "w+", 0o600)
-    .catch(cannotWrite)
-    .finally(() => rm(dir, { recursive: true, force: true }));
+  let file: FileHandle;
+  try {
+    file = await open(join(dir, "spool"), "w+", 0o600).catch(cannotWrite);
+  } finally {
+    await rm(dir, { recursive: true, force: true });
+  }
   const blobs = new Map<string, { start: number; size: number }>();
   const buffer = Buffer.allocUnsafe(WRITE_BYTES);
   let end = 0;
@@ -187,7 +190,10 @@ async function* decompressed(body: AsyncIterable<Uint8Array>): AsyncGenerator<Ui
     yield* { [Symbol.asyncIterator]: () => chunks };
   }
   const startsWith = (magic: Buffer) => head.subarray(0, magic.length).equals(magic);
-  if (!startsWith(GZIP_MAGIC) && !startsWith(ZSTD_MAGIC)) return yield* whole();
+  if (!startsWith(GZIP_MAGIC) && !startsWith(ZSTD_MAGIC)) {
+    yield* whole();
+    return;
+  }
   const decoder = startsWith(GZIP_MAGIC) ? createGunzip() : createZstdDecompress();
   // A failure destroys the decoder, so reading from it reports the error.
   pipeline(Readable.from(whole(), { objectMode: false }), decoder).catch(() => undefined);

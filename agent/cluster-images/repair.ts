@@ -64,7 +64,10 @@ export function createRepair(deps: RepairDeps): () => Promise<void> {
       const blobs = blobsOf(image);
       return planCopies(view, deps.selfId, blobs, new Set(blobs.map(({ digest }) => digest)));
     });
-    if (!plan) return void (await setCopies(image, intact));
+    if (!plan) {
+      await setCopies(image, intact);
+      return undefined;
+    }
     const { copies, failures } = await makeCopies(deps, plan);
     const current = read((view) => view.image(image.id));
     const lost = image.copies.filter((id) => !intact.includes(id));

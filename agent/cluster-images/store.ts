@@ -197,7 +197,11 @@ async function sizeOf(path: string): Promise<number | undefined> {
 
 async function sync(path: string): Promise<void> {
   const file = await open(path);
-  await file.sync().finally(() => file.close());
+  try {
+    await file.sync();
+  } finally {
+    await file.close();
+  }
 }
 
 function diskFull(dir: string, size: number, free: number): ClusterError {

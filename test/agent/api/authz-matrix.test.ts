@@ -309,7 +309,7 @@ function deniedProblems(
 
 test("the matrix has a rule for every route of the router and of Docker's API, and no others", () => {
   const routes = new Set([
-    ...authz.routes.map((route) => route.replace(/:\w+/g, ":id")),
+    ...authz.routes.map((route) => route.replace(/:[^/]+/g, ":id")),
     ...DOCKER_ROUTES,
   ]);
   expect([...routes].filter((route) => !MATRIX.has(route))).toEqual([]);

@@ -19,6 +19,7 @@ import {
 import { type AuthzCluster, labelsOf, stackBody, startAuthzCluster } from "./authz-cluster.ts";
 import { makeNode } from "./fake-ports.ts";
 import { serviceSpec } from "./lab.ts";
+import { failureOf } from "../../net/rpc/identities.ts";
 
 const SHOP = "steer-shop";
 let authz: AuthzCluster;
@@ -122,8 +123,8 @@ test("a scoped user cannot push, list, run or remove outside the stack", async (
   const secret = newImage();
   const { reference } = await push("all", "app", "bank", secret);
   await push("all", "shared");
-  await expect(push(SHOP, "app", "bank")).rejects.toThrow("cannot access stack bank");
-  await expect(push(SHOP, "app")).rejects.toThrow("--stack");
+  expect((await failureOf(push(SHOP, "app", "bank"))).message).toMatch("cannot access stack bank");
+  expect((await failureOf(push(SHOP, "app"))).message).toMatch("--stack");
   const listed = JSON.parse((await call(SHOP, "GET", "/shoal/v1/images")).text) as ImageInfo[];
   expect(listed.flatMap(({ Tags }) => Tags).toSorted()).toEqual([
     "shared:latest",
@@ -222,7 +223,7 @@ test("a removal that races a deployment fails one of them", async () => {
   const removal = authz.applying(() =>
     ports.propose([{ type: "remove", table: "image", id, ifVersion: version }]),
   );
-  await expect(removal).rejects.toMatchObject({ code: "version-conflict" });
+  expect(await failureOf(removal)).toMatchObject({ code: "version-conflict" });
 });
 
 test("an image that no eligible node can run is refused, and global services skip unfit nodes", async () => {
@@ -262,7 +263,7 @@ test("removing a name removes the image with its last name", async () => {
 test("a cluster below feature level 3 refuses a push", async () => {
   const cluster = rows().cluster();
   if (cluster) authz.cluster.ports.put("cluster", { ...cluster, level: 2 });
-  await expect(push("all", "app")).rejects.toThrow("needs feature level 3");
+  expect((await failureOf(push("all", "app"))).message).toMatch("needs feature level 3");
   expect(
     rows()
       .images()

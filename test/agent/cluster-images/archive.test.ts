@@ -4,10 +4,11 @@ import { digestOf, imageIdOf } from "../../../agent/cluster-images/manifest.ts";
 import { requireTag } from "../../../agent/cluster-images/names.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { inChunks, LAYOUTS, makeImage, randomLayer, saved, tarOf } from "./archives.ts";
+import { failureOf } from "../../net/rpc/identities.ts";
 
 const [base, empty, top] = [randomLayer(2_500_000), Buffer.alloc(1_024), randomLayer(700)];
 const image = makeImage([base, empty, top, empty]);
-const failureOf = (archive: Uint8Array | Promise<Uint8Array>) =>
+const refusalOf = (archive: Uint8Array | Promise<Uint8Array>) =>
   readArchive(inChunks(archive)).then(() => "", String);
 
 test.each([...LAYOUTS])(
@@ -50,7 +51,7 @@ test("a malformed archive is refused with the reason", async () => {
     [saved(makeImage([])), "no layers"],
     [saved(makeImage(Array.from({ length: 129 }, () => top))), "the limit is 128"],
   ];
-  for (const [archive, reason] of cases) expect(await failureOf(archive)).toContain(reason);
+  for (const [archive, reason] of cases) expect(await refusalOf(archive)).toContain(reason);
 });
 
 test("the error of a failing source is passed on, and a refused archive stops its source", async () => {
@@ -58,7 +59,7 @@ test("the error of a failing source is passed on, and a refused archive stops it
     yield (await saved(image)).subarray(0, 5_000);
     throw new ClusterError("docker", "the engine has stopped");
   }
-  await expect(readArchive(failing())).rejects.toThrow(/^the engine has stopped$/);
+  expect((await failureOf(readArchive(failing()))).message).toMatch(/^the engine has stopped$/);
   const stopped = Promise.withResolvers<void>();
   async function* endless() {
     try {
@@ -67,13 +68,13 @@ test("the error of a failing source is passed on, and a refused archive stops it
       stopped.resolve();
     }
   }
-  await expect(readArchive(endless())).rejects.toThrow("docker save");
+  expect((await failureOf(readArchive(endless()))).message).toMatch("docker save");
   await stopped.promise;
 });
 
 test("the spool file leaves the reserved space free", async () => {
   const reading = readArchive(inChunks(saved(image)), { reserveBytes: 2 ** 60 });
-  await expect(reading).rejects.toThrow("must stay free");
+  expect((await failureOf(reading)).message).toMatch("must stay free");
 });
 
 test("an image's ID is stable, and differs between stacks", () => {

@@ -25,6 +25,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { NodeObject } from "../../../core/objects/node.ts";
 import { createFakePorts, makeNode, NODE_ID } from "../api/fake-ports.ts";
 import { inChunks, inspect, makeImage, randomLayer, saved, type TestImage } from "./archives.ts";
+import { failureOf } from "../../net/rpc/identities.ts";
 
 const NODES = [NODE_ID, "node2", "node3"];
 const base = randomLayer(2_600_000);
@@ -165,7 +166,9 @@ test.each([false, true])(
       if (chunk.at > 0) throw new ClusterError("unavailable", "the link is down");
       return cluster.target.upload(chunk);
     };
-    await expect(cluster.push(version(1), {}, { upload })).rejects.toThrow("the link is down");
+    expect((await failureOf(cluster.push(version(1), {}, { upload }))).message).toMatch(
+      "the link is down",
+    );
     expect(cluster.copies()).toEqual([]);
     const uploads = join(cluster.dir, NODE_ID, "uploads");
     if (isCorrupt) writeFileSync(join(uploads, readdirSync(uploads)[0] ?? ""), "zeros");
@@ -192,21 +195,23 @@ test("a push survives the loss of every other response", async () => {
 test("content that differs from its digest is never stored", async () => {
   const upload: PushTarget["upload"] = (chunk) =>
     cluster.target.upload({ ...chunk, bytes: chunk.bytes.toReversed() });
-  await expect(cluster.push(version(1), {}, { upload })).rejects.toThrow("other content");
+  expect((await failureOf(cluster.push(version(1), {}, { upload }))).message).toMatch(
+    "other content",
+  );
   expect(await cluster.blobCounts()).toEqual([0, 0, 0]);
   const Config = version(2).config.toString("base64");
   for (const claim of [inspect(version(1)), { ...inspect(version(2)), Layers: [digestOf(base)] }]) {
-    await expect(
-      cluster.target.push({ Name: "web", Keep: true, Config, ...claim }),
-    ).rejects.toThrow("do not match");
+    expect(
+      (await failureOf(cluster.target.push({ Name: "web", Keep: true, Config, ...claim }))).message,
+    ).toMatch("do not match");
   }
 });
 
 test("a full disk is skipped, and fails the push if no other node has room", async () => {
   cluster.state.full = new Set([NODE_ID]);
-  await expect(cluster.push(version(1))).rejects.toThrow("Not enough disk space");
+  expect((await failureOf(cluster.push(version(1)))).message).toMatch("Not enough disk space");
   cluster.state.full = new Set(["node2", "node3"]);
-  await expect(cluster.push(version(1))).rejects.toThrow(
+  expect((await failureOf(cluster.push(version(1)))).message).toMatch(
     /on 2 nodes: node node2: Not enough disk space/,
   );
   expect(cluster.copies()).toEqual([]);
