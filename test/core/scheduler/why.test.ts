@@ -122,6 +122,17 @@ describe("verdictsOn()", () => {
     expect(why(aService("all"), nodes, { over: { nodeId: "n2" } })).toHaveLength(1);
   });
 
+  test("reports a node that is too old, or of another architecture, for a cluster image", () => {
+    const reasonsFor = (architecture: string, level: number) => {
+      const Image = `shoal.internal/${architecture}/web@sha256:${"1".repeat(64)}`;
+      const over = { spec: { ContainerSpec: { Image } } };
+      return why(aService("web"), [{ ...aNode({ id: "n1" }), level }], { over }).join();
+    };
+    expect(reasonsFor("amd64", 3)).toBe("host-n1: free");
+    expect(reasonsFor("amd64", 2)).toContain("version | the node's shoal is too old");
+    expect(reasonsFor("arm64", 3)).toContain("but the image was built for linux/arm64");
+  });
+
   test("has an explanation for every scheduler filter", () => {
     expect(FILTERS.map((filter) => filter.name)).toEqual([
       "ready",
@@ -130,6 +141,7 @@ describe("verdictsOn()", () => {
       "encryption",
       "constraint",
       "platform",
+      "version",
       "host-port",
       "max-replicas",
       "volume",
