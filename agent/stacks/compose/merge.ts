@@ -3,7 +3,8 @@
  *
  * Maps are merged by key, lists are concatenated without duplicates, and other values are replaced. A list item with an
  * identity (a port, a mount's target, a secret's source) replaces the item with the same identity. `!override` replaces
- * a whole value and `!reset` removes it. Merging a file with itself changes nothing.
+ * a whole value and `!reset` removes it. Merging a file with itself changes nothing. `docker stack deploy` and Compose
+ * differ in the identities, and in the meaning of an empty value.
  *
  * Source: Compose specification, Merge.
  */
