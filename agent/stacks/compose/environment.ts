@@ -91,6 +91,12 @@ function readEnvFile(context: Context, item: Node, lookups: Lookups): Variables 
     const isRaw = readEnum(report, child(file, "format"), ["raw"]) !== undefined;
     return isRaw ? parseLines(context, node, text) : parseAsCompose(report, node, text, lookups);
   }
+  return parseAsStack(context, node, text, lookups);
+}
+
+/** Parses the file as `docker stack deploy` does, and warns of each value that Compose would read differently. */
+function parseAsStack(context: Context, node: Node, text: string, lookups: Lookups): Variables {
+  const { report } = context;
   const variables = parseLines(context, node, text);
   const inCompose = parseAsCompose(newReport(), node, text, lookups);
   for (const [name, value] of variables) {
@@ -122,9 +128,10 @@ export function readLabelFiles(context: Context, node: Node | undefined): Record
   const labels = new Map<string, string>();
   for (const item of readList(context.report, node)?.items ?? []) {
     const text = contentsOf(context, item, true);
+    const lookups = { env: (name: string) => labels.get(name) };
     const variables = context.isProject
-      ? parseAsCompose(context.report, item, text ?? "", { env: (name) => labels.get(name) })
-      : parseLines(context, item, text ?? "");
+      ? parseAsCompose(context.report, item, text ?? "", lookups)
+      : parseAsStack(context, item, text ?? "", lookups);
     for (const [name, value] of variables) labels.set(name, value ?? "");
   }
   return Object.fromEntries(labels);

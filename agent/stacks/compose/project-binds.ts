@@ -20,6 +20,7 @@ import {
   updateAt,
   withEntries,
 } from "./node.ts";
+import { compareTexts } from "./order.ts";
 import type { ProjectSources } from "./project-files.ts";
 import { joinPath } from "./project-paths.ts";
 import { child, isSet, readList, readMap } from "./read.ts";
@@ -96,17 +97,21 @@ export function replaceProjectBinds(
       result = withEntries(result, { [section]: mapNode(file, [...before, ...entries]) });
   }
   const paths = (nameOf: (section: Section, key: string) => string) =>
-    [...sources].sort().map(([path, { isVolume, Files }]): PathUse => {
-      const declared = Files.flatMap(({ Name }) => files.get(joinPath(path, Name)) ?? []);
-      const names = (wanted: Section) =>
-        declared.filter(({ section }) => section === wanted).map(({ key }) => nameOf(wanted, key));
-      return {
-        Path: displayPath(path),
-        ...(isVolume ? { Volume: `${project.stack}_${pathKey(path)}` } : {}),
-        Configs: names("configs"),
-        Secrets: names("secrets"),
-      };
-    });
+    [...sources]
+      .sort(([a], [b]) => compareTexts(a, b))
+      .map(([path, { isVolume, Files }]): PathUse => {
+        const declared = Files.flatMap(({ Name }) => files.get(joinPath(path, Name)) ?? []);
+        const names = (wanted: Section) =>
+          declared
+            .filter(({ section }) => section === wanted)
+            .map(({ key }) => nameOf(wanted, key));
+        return {
+          Path: displayPath(path),
+          ...(isVolume ? { Volume: `${project.stack}_${pathKey(path)}` } : {}),
+          Configs: names("configs"),
+          Secrets: names("secrets"),
+        };
+      });
   return { file: result, paths };
 }
 

@@ -306,9 +306,9 @@ describe("on a cluster", () => {
     [{ restart: "no" }, "none"],
     [{ deploy: { restart_policy: { condition: "unless-stopped" } } }, "any"],
   ] as const)("with %j, the restart condition is %s", (settings, condition) => {
-    expect<unknown>(web(settings).service("web").TaskTemplate.RestartPolicy?.Condition).toBe(
-      condition,
-    );
+    expect<string | undefined>(
+      web(settings).service("web").TaskTemplate.RestartPolicy?.Condition,
+    ).toBe(condition);
   });
 
   const data = { volumes: ["./data:/data"] };
