@@ -19,7 +19,7 @@ import { type Config, differences } from "./compose-corpus/compare.ts";
 
 const PLANNED_SHARE_MIN = 0.97;
 /** Both tools get the same variables, whatever the caller's environment holds. */
-const ENV = { PATH: process.env["PATH"] ?? "", HOME: "/home/user" };
+const ENV = { PATH: process.env["PATH"] ?? "", HOME: "/nonexistent" };
 
 type Outcome = { verdict: "skipped" | "refused" | "misread" | "planned"; details: string[] };
 

@@ -10,7 +10,7 @@ import { findBackupSecret } from "../../core/backups/secrets.ts";
 import type { RepositoryAccess } from "../../net/rpc/backup-schemas.ts";
 import { openRegistryAuth, openSecret, type Vault } from "../sealing/vault.ts";
 import { isDirectoryRepository } from "../../core/objects/backup-labels.ts";
-import { decodeText } from "../stacks/text-file.ts";
+import { decodeText } from "../host/text-file.ts";
 
 const REQUIRED_VARIABLES = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 const VARIABLES = [...REQUIRED_VARIABLES, "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION"];

@@ -4,9 +4,9 @@ import { chmodSync } from "node:fs";
 import { join } from "node:path";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { writeFiles } from "../agent/client/project/project-dir.ts";
+import { listenWithTls } from "./api-listener.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
-const API_PORT = 2_376;
 const COMPOSE = `
 x-lab: &lab {image: "lab:latest", stop_grace_period: 1s}
 services:
@@ -28,14 +28,13 @@ services:
 `;
 
 let lab: Lab;
+let deployer: string[];
 const project = () => join(lab.dir, "shop");
 const deploy = (...args: string[]) =>
   lab.client.tryRun([
     "env",
     `--chdir=${project()}`,
-    `DOCKER_HOST=tcp://${lab.host(1).address}:${API_PORT}`,
-    "DOCKER_TLS_VERIFY=1",
-    `DOCKER_CERT_PATH=${join(lab.dir, "api", "client-ci")}`,
+    ...deployer,
     DEFAULT_BINARY,
     "deploy",
     "--yes",
@@ -69,17 +68,9 @@ describeLab("Compose projects", { hosts: 2, agents: true }, (made) => {
   beforeAll(async () => {
     lab = made();
     const host = lab.host(1);
-    const dir = join(lab.dir, "api");
-    const client = ["--client", "ci", "--access", "steer", "--stack", "shop"];
-    await host.run(["shoal", "api-certs", dir, "--host", host.address, ...client]);
-    const server = join(dir, `server-${host.address}`);
     await host.killAgent("SIGTERM");
-    await host.startAgent([
-      `--api-listen=tcp://0.0.0.0:${API_PORT}`,
-      `--tlscacert=${join(server, "ca.pem")}`,
-      `--tlscert=${join(server, "cert.pem")}`,
-      `--tlskey=${join(server, "key.pem")}`,
-    ]);
+    const createUser = await listenWithTls(host, join(lab.dir, "api"));
+    deployer = await createUser("ci", "--access", "steer", "--stack", "shop");
     await formSwarm(lab, "worker");
     writeFiles(project(), {
       "compose.yaml": COMPOSE,

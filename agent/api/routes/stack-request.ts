@@ -5,7 +5,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import type { StackModel } from "../../../core/objects/stack.ts";
 import type { PathUse } from "../../stacks/compose/model.ts";
 import type { StackDeployment } from "../../stacks/plan-draft.ts";
-import { decodeText, INVALID_ENCODING } from "../../stacks/text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
 import type { ApiContext } from "./context.ts";
 import { parseFlag } from "../../specs/request/go-values.ts";

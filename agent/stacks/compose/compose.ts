@@ -129,7 +129,7 @@ export function neededImages(input: Omit<ComposeInput, "contents" | "stack">): s
   );
 }
 
-/** @throws {ClusterError} with code `invalid-argument` if the files are missing or too long, or a variable is invalid. */
+/** @throws {ClusterError} with code `invalid-argument` for missing or overlong files, or a bad variable. */
 function checkInput(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): void {
   checkLength(
     report,

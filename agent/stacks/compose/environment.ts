@@ -1,6 +1,6 @@
 /** Reads a container's environment and labels, including `env_file` and `label_file`. */
 import { ClusterError } from "../../../core/errors.ts";
-import { decodeText, INVALID_ENCODING } from "../text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
 import type { Context } from "./context.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { checkKeys } from "./keys.ts";

@@ -5,7 +5,7 @@
  * Source: Compose specification, Extends, Include and Profiles; compose-go, loader.
  */
 import { posix } from "node:path";
-import { decodeText, INVALID_ENCODING } from "../text-file.ts";
+import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
 import { canonicalFile } from "./canonical.ts";
 import { parseEnvFile } from "./env-file.ts";
 import { interpolateTree } from "./interpolate.ts";

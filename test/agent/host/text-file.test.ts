@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { decodeText } from "../../../agent/stacks/text-file.ts";
+import { decodeText } from "../../../agent/host/text-file.ts";
 
 const TEXT = "A=Grüße 🐳\n";
 const utf16 = (isBig: boolean) => {
