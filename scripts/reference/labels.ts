@@ -241,6 +241,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "The engine's networks",
     description: "The ID of the cluster network that the local network implements",
   },
+  "shoal.project.path": {
+    scope: "internal",
+    setOn: "Volumes",
+    description: "The relative bind mount of a Compose project that the volume replaces",
+  },
   "shoal.stack.id": {
     scope: "internal",
     setOn: "Networks, secrets and configs",
