@@ -90,6 +90,9 @@ export function parseDockerfile(text: string, options: DockerfileOptions): Docke
       } else if (stage) {
         const from = flags.get("from");
         flags.delete("from");
+        if (/^\d+$/.test(from ?? "") && Number(from) >= file.stages.length - 1) {
+          throw invalid(`COPY --from=${from} does not name an earlier stage`);
+        }
         stage.steps.push({
           keyword,
           flags: [...flags].map(([name, value]) => `--${name}=${value}`),

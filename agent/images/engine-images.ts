@@ -5,7 +5,7 @@
 import { ClusterError } from "../../core/errors.ts";
 import type { Engine } from "../engine/client.ts";
 import { engineUnreachable } from "../engine/errors.ts";
-import { failureIn, type FailedLine } from "../reconciler/pull-progress.ts";
+import { progressLines } from "../engine/json-lines.ts";
 import { LOOPBACK_NAME } from "./loopback-registry.ts";
 
 export type EngineImages = {
@@ -59,7 +59,7 @@ export function createEngineImages(
         const path = `/images/create?${query.toString()}`;
         const answer = await engine.request(path, { method: "POST", signal });
         if (answer.status !== 200) throw new ClusterError("docker", (await answer.text()).trim());
-        await readLines(answer);
+        for await (const _line of progressLines(answer));
       } catch (error) {
         // The abort reason is more informative than the resulting engine error.
         if (signal.aborted) throw signal.reason;
@@ -81,23 +81,4 @@ export function createEngineImages(
       for (const name of names) if (LOOPBACK_NAME.test(name)) await remove(name);
     },
   };
-}
-
-/**
- * Consumes the engine's pull progress stream.
- * @throws {ClusterError} with code `docker` and the engine's message if the pull fails.
- */
-async function readLines(answer: Response): Promise<void> {
-  const decoder = new TextDecoder();
-  let rest = "";
-  for await (const chunk of answer.body ?? []) {
-    const lines = (rest + decoder.decode(chunk, { stream: true })).split("\n");
-    rest = lines.pop() ?? "";
-    for (const line of lines) {
-      const failure = line.includes("error")
-        ? failureIn(JSON.parse(line) as FailedLine)
-        : undefined;
-      if (failure !== undefined) throw new ClusterError("docker", failure);
-    }
-  }
 }

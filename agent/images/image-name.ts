@@ -13,11 +13,11 @@ const DIGEST = /^sha256:[0-9a-f]{64}$/;
 
 /** Returns undefined if the reference does not name an image in a registry, for example if it is an image ID. */
 export function parseImageName(reference: string): ImageName | undefined {
-  const [tagged = "", digest] = reference.split("@");
+  const [tagged = "", digest, extra] = reference.split("@");
   // A colon before the last slash is a registry's port.
   const [, path = "", tag = "latest"] = /^(.*?)(?::([^:/]*))?$/.exec(tagged) ?? [];
   const isId = digest === undefined && /^(?:sha256:)?[0-9a-f]{64}$/.test(reference);
-  const isBad = digest !== undefined && !DIGEST.test(digest);
+  const isBad = extra !== undefined || (digest !== undefined && !DIGEST.test(digest));
   if (isId || isBad || !PATH.test(path) || !TAG.test(tag) || /\.\.|\/\//.test(path))
     return undefined;
   const version = digest ?? tag;

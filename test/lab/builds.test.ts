@@ -145,9 +145,9 @@ function describeBuilds(title: string, options: LabTestOptions) {
         context: contextWith({}),
         dockerfileInline: `FROM ${IMAGE}\nRUN echo $((6 * 7)) errors >&2; exit 3`,
       };
-      await expect(clientBuild(builder, spec, log)).rejects.toThrow("Cannot build service web");
+      expect(clientBuild(builder, spec, log)).rejects.toThrow("Cannot build service web");
       expect(log.join("\n")).toContain("42 errors");
-      await expect(clientBuild(builder, { ...spec, platforms: ["linux/riscv64"] })).rejects.toThrow(
+      expect(clientBuild(builder, { ...spec, platforms: ["linux/riscv64"] })).rejects.toThrow(
         "the cluster's nodes are",
       );
       expect(await docker("ps", "-aq")).toBe("");
@@ -214,6 +214,7 @@ function describeBuilds(title: string, options: LabTestOptions) {
         await docker("inspect", "--format={{json .RepoTags}}", id),
       ) as string[];
       expect(await build(`FROM ${id}`)).toContain("cannot use image IDs");
+      expect(await build(`FROM a@${id}@/../../info`)).toContain("is not an image name");
       expect(await build(`FROM ${cacheTag}`)).toContain("requires the admin role");
       expect(await build(`FROM scratch\nCOPY --from=${cacheTag} /id /`)).toContain(
         "requires the admin role",

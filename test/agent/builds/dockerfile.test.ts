@@ -111,6 +111,7 @@ test.each([
   ["RUN true", "before the first FROM"],
   ["FROM a b", "expected FROM IMAGE"],
   ["FROM $A", "is empty"],
+  ["FROM a\nCOPY --from=1 a b", "does not name an earlier stage"],
   ["FROM ${A#x}", "expands only"],
   ["FROM --platform=linux/arm64 a", "the node is linux/amd64"],
   ["FROM a\nFETCH b", 'line 2: unknown instruction "FETCH"'],
