@@ -24,6 +24,18 @@ export const VARIABLES: Readonly<Record<string, Variable>> = {
     description:
       "The directory with Docker contexts and registry credentials. Default: `~/.docker`",
   },
+  SHOAL_BUILDER: {
+    scope: "client",
+    description: "The default of `--builder`, and the Docker that `shoal image push` reads from",
+  },
+  DOCKER_BUILDKIT: {
+    scope: "client",
+    description: "`0` selects the classic builder for builds with your own Docker",
+  },
+  XDG_RUNTIME_DIR: {
+    scope: "client",
+    description: "The directory with the socket of rootless Docker, for builds",
+  },
   DOCKER_CERT_PATH: {
     scope: "client",
     description:
