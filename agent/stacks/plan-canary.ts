@@ -147,7 +147,9 @@ export function planPromotion(
   const actions: StoreAction[] = canaries.map((service) => promoteAction(service, nowMs));
   if (actions.length > 0 && current.supervision) {
     // The version check keeps a promotion from overtaking a failure that the leader records at the same time.
-    const set = { revisions: revisions.with(-1, { ...current, outcome: "deploying" }) };
+    const set = {
+      revisions: revisions.with(revisions.length - 1, { ...current, outcome: "deploying" }),
+    };
     actions.push({ type: "update", table: "stack", id, ifVersion: version, set });
   }
   const services = canaries.map((service) => ({
