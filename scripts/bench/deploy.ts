@@ -208,8 +208,8 @@ async function measureMemory(mib: number, onEnd: OnEnd): Promise<BenchRow[]> {
   });
   // The agents' baseline is taken before any push, so that their growth includes loading the image store.
   const agentsBefore = nodes.map(agentMiB);
-  const small = await pushAndSample(cluster, IMAGE);
-  const large = await pushAndSample(cluster, "large");
+  const small = await pushAndSample(cluster, IMAGE, onEnd);
+  const large = await pushAndSample(cluster, "large", onEnd);
   const agentGrowths = large.agents.map((peak, index) => peak - (agentsBefore[index] ?? 0));
   const title = `push of ${mib} MiB`;
   return [
@@ -228,7 +228,7 @@ async function measureMemory(mib: number, onEnd: OnEnd): Promise<BenchRow[]> {
 }
 
 /** Returns the peak resident memory of the client and of each agent, in MiB. */
-async function pushAndSample({ client, nodes, viaSsh }: Cluster, image: string) {
+async function pushAndSample({ client, nodes, viaSsh }: Cluster, image: string, onEnd: OnEnd) {
   const startedAtMs = performance.now();
   // Every wrapper replaces itself with the next command, so the process ID is shoal's.
   const push = Bun.spawn(client.enter([...viaSsh, "shoal", "image", "push", image]), {
@@ -242,6 +242,8 @@ async function pushAndSample({ client, nodes, viaSsh }: Cluster, image: string) 
     if (push.exitCode === null) peaks.client = Math.max(peaks.client, residentMiB(push.pid) || 0);
     peaks.agents = nodes.map((node, index) => Math.max(peaks.agents[index] ?? 0, agentMiB(node)));
   }, SAMPLE_MS);
+  // After an interrupt, the sampler must stop before the agents do.
+  onEnd(async () => clearInterval(sampler));
   const code = await push.exited.finally(() => clearInterval(sampler));
   if (code !== 0) throw new Error(`"shoal image push ${image}" exited with code ${code}`);
   return { ...peaks, ms: performance.now() - startedAtMs };
