@@ -6,6 +6,9 @@ import { parseJson } from "../../core/parse-json.ts";
 import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
 import { sha256 } from "../blobs/store.ts";
 
+/** Names the owner in the manifest, so that the same content has another ID in each stack. */
+export const STACK_ANNOTATION = "shoal.stack";
+
 export const MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json";
 /** Engines refuse deeper images. */
 export const LAYERS_MAX = 128;
@@ -55,7 +58,7 @@ export function manifestOf({ stack, config, layers }: ImageContent): Uint8Array 
       mediaType: MANIFEST_TYPE,
       config: describe("config.v1+json", config),
       layers: layers.map((layer) => describe("layer.v1.tar", layer)),
-      ...(stack === undefined ? {} : { annotations: { "shoal.stack": stack } }),
+      ...(stack === undefined ? {} : { annotations: { [STACK_ANNOTATION]: stack } }),
     }),
   );
 }

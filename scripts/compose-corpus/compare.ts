@@ -247,13 +247,13 @@ const dependsOn: Rule = (value, subject) => {
   const { config, spec } = subject;
   // Compose also lists the services whose volumes are shared, which need not run first on a cluster.
   const shared = list(serviceOf(subject)["volumes_from"]).map((entry) =>
-    serviceName(config.name, text(entry).split(":")[0] ?? ""),
+    serviceName({ stack: config.name, isProject: true }, text(entry).split(":")[0] ?? ""),
   );
   const expected = Object.entries(map(value))
     .filter(([name]) => config.services?.[name])
     .map(
       ([name, options]) =>
-        `${serviceName(config.name, name)}:${text(map(options)["condition"]).split("_")[1]}`,
+        `${serviceName({ stack: config.name, isProject: true }, name)}:${text(map(options)["condition"]).split("_")[1]}`,
     );
   const own = (entries: string[]) =>
     sorted(entries.filter((entry) => !shared.includes(entry.split(":")[0] ?? "")));
@@ -547,7 +547,9 @@ export function differences(config: Config, project: Project, result: ComposeRes
   if (config.name !== project.name) return [`name: expected ${config.name}, found ${project.name}`];
   if (services.length !== result.model.services.length) return ["the number of services differs"];
   const inServices = services.flatMap(([key, service]) => {
-    const spec = result.model.services.find(({ Name }) => Name === serviceName(config.name, key));
+    const spec = result.model.services.find(
+      ({ Name }) => Name === serviceName({ stack: config.name, isProject: true }, key),
+    );
     if (!spec) return [`service ${key} is missing`];
     const keys = new Set([...Object.keys(ALWAYS), ...Object.keys(service)]);
     return [...keys].flatMap((name) =>

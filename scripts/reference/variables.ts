@@ -45,6 +45,14 @@ export const VARIABLES: Readonly<Record<string, Variable>> = {
     scope: "client",
     description: "Registry credentials for `--with-registry-auth`, as JSON with an `auths` object",
   },
+  TERM: {
+    scope: "client",
+    description: "With `dumb`, progress is printed line by line, as without a terminal",
+  },
+  TMPDIR: {
+    scope: "client",
+    description: "The directory for the layers of an image during a push. Default: `/var/tmp`",
+  },
   NOTIFY_SOCKET: {
     scope: "systemd",
     description: "The socket on which the agent tells systemd that it is ready",

@@ -3,8 +3,8 @@ import { join } from "node:path";
 import type { Host } from "../../scripts/lab/host.ts";
 
 /**
- * Starts the host's agent with a TLS listener. The returned function creates a user with the flags of `shoal api-certs`,
- * and returns that user's environment as `NAME=value` words.
+ * Starts the host's agent with a TLS listener. The returned function creates a user with the flags of
+ * `shoal api-certs`, and returns that user's environment as `NAME=value` words.
  */
 export async function listenWithTls(
   host: Host,

@@ -2,12 +2,14 @@ import { Glob } from "bun";
 import { describe, expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
+import { STACK_ANNOTATION } from "../../agent/cluster-images/manifest.ts";
 import { AGENT_UNIT } from "../../agent/host/units.ts";
 import { PAGES } from "../../agent/client/cli/help.ts";
 import { TOPICS } from "../../agent/client/cli/topics.ts";
 import { DEFAULT_RPC_PORT } from "../../agent/host/address.ts";
 import { CONTAINER_OPTIONS } from "../../agent/specs/options/container-options.ts";
 import { DYNAMIC_PORT_MAX, DYNAMIC_PORT_MIN } from "../../core/allocator/ports.ts";
+import { CLUSTER_REGISTRY } from "../../core/objects/image.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
 import { DNS_SERVER_PORT, LAYER_PORT, NEIGHBOUR_PORT } from "../../net/mesh/plan/names.ts";
 import { regenerate, SECTIONS } from "../../scripts/reference.ts";
@@ -48,7 +50,9 @@ describe("the reference", () => {
   test("lists exactly the shoal.* labels that the product defines", () => {
     const options = Object.values(CONTAINER_OPTIONS).map(({ label }) => `shoal.${label}`);
     const defined = findAll(SOURCE, /(?<=")shoal\.[a-z][a-z.-]*(?=")/g).filter(
-      (label) => !options.includes(label) && label !== AGENT_UNIT,
+      (label) =>
+        !options.includes(label) &&
+        ![AGENT_UNIT, CLUSTER_REGISTRY, STACK_ANNOTATION].includes(label),
     );
     expect(Object.keys(LABELS).toSorted(), "Update scripts/reference/labels.ts").toEqual(defined);
   });

@@ -17,6 +17,8 @@ import { parseFlag } from "../../specs/request/go-values.ts";
 const REQUEST_VALUES_MAX = 50_000;
 /** The maximum number of Compose files, including those that are included or extended. */
 const FILES_MAX = 200;
+/** The maximum number of files that the user names, which override each other. */
+const MERGED_FILES_MAX = 50;
 const RESOLVE_MODES = ["always", "changed", "never"] as const;
 export type ResolveImage = (typeof RESOLVE_MODES)[number];
 
@@ -103,7 +105,7 @@ export const DEPLOY_REQUEST = {
   requestBody: {
     required: true,
     description:
-      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds. Other fields are rejected",
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds, Canary (number of tasks), Project (read the files as a Compose project) and BuiltImages (by service key). Other fields are rejected",
     content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
   },
 };
@@ -111,7 +113,13 @@ export const DEPLOY_REQUEST = {
 export async function readRequest(c: Context): Promise<StackRequest> {
   const type = c.req.header("content-type") ?? "";
   if (/json/.test(type) || type === "") {
-    return parseBody(await c.req.text(), requestSchema, REQUEST_VALUES_MAX);
+    const request = parseBody(await c.req.text(), requestSchema, REQUEST_VALUES_MAX);
+    const { length } = request.Project?.Files ?? request.Files;
+    if (length <= MERGED_FILES_MAX) return request;
+    throw new ClusterError(
+      "invalid-argument",
+      `Cannot merge ${length} Compose files: the limit is ${MERGED_FILES_MAX}; combine some of them`,
+    );
   }
   const prune = c.req.query("prune");
   const Text = decodeText(new Uint8Array(await c.req.arrayBuffer()));

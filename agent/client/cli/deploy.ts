@@ -145,20 +145,17 @@ async function confirmAndApply(deployment: Deployment): Promise<PlanResponse> {
   progress.log(shown.IsChange ? renderChanges(shown).join("\n") : renderPlan(shown));
   if (!shown.IsChange) return shown;
   await confirm(`Deploy revision ${shown.Revision} of ${name} to ${api.name}?`);
-  // The token also expires when the leader records the outcome of an earlier deployment, which changes no plan.
-  const current = await submit(deployment, "plan");
-  if (!Bun.deepEquals(summaryOf(current), summaryOf(shown))) {
+  try {
+    return await submit({ ...deployment, request: { ...request, Token: shown.Token } }, "apply");
+  } catch (error) {
+    // The manager's message refers to "shoal stack plan".
+    if (!(error instanceof ClusterError) || !error.message.includes(shown.Token)) throw error;
     throw new ClusterError(
       "failed-precondition",
       `Nothing was changed, because stack ${name} or one of its images changed after the plan was shown. Run "shoal deploy" again for a new plan`,
+      { cause: error },
     );
   }
-  return submit({ ...deployment, request: { ...request, Token: current.Token } }, "apply");
-}
-
-/** Leaves out the effects, which count the tasks that are running at the moment. */
-function summaryOf({ Revision, Changes }: PlanResponse): unknown {
-  return [Revision, Changes.map(({ Kind, Name, Action, Fields }) => [Kind, Name, Action, Fields])];
 }
 
 async function submit(

@@ -264,7 +264,7 @@ function readServices(
     services.push(service.spec);
     for (const network of service.networkKeys) networkKeys.add(network);
   }
-  checkStartOrder(report, context.stack, section, services);
+  checkStartOrder(report, context, section, services);
   return { services: byName(services), networkKeys };
 }
 

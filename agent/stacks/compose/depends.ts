@@ -9,7 +9,7 @@ import {
 } from "../../../core/objects/start-order.ts";
 import { nearestName } from "../../specs/nearest-name.ts";
 import { checkKeys } from "./keys.ts";
-import { serviceName } from "./names.ts";
+import { type Naming, serviceName } from "./names.ts";
 import type { Mapping, Node } from "./node.ts";
 import { child, readBoolean, readMap, readEnum } from "./read.ts";
 import { type Report, reportInvalidValue, warn } from "./report.ts";
@@ -29,7 +29,7 @@ const RESTART_WARNING = "ignored: a service is not restarted when its dependenci
  */
 export function dependsOnLabel(
   report: Report,
-  stack: string,
+  naming: Naming,
   services: Mapping,
   node: Node | undefined,
 ): Record<string, string> {
@@ -43,7 +43,7 @@ export function dependsOnLabel(
     if (restart && readBoolean(report, restart)) warn(report, restart, RESTART_WARNING);
     if (services.entries.has(key)) {
       dependencies.push({
-        serviceName: serviceName(stack, key),
+        serviceName: serviceName(naming, key),
         condition: CONDITIONS[conditionName],
       });
     } else if (readBoolean(report, child(map, "required")) ?? true) {
@@ -64,13 +64,13 @@ export function dependsOnLabel(
  */
 export function checkStartOrder(
   report: Report,
-  stack: string,
+  naming: Naming,
   services: Mapping,
   specs: readonly ServiceSpec[],
 ): void {
   for (const [key, service] of services.entries) {
     const node = child(service, "depends_on");
-    const spec = specs.find(({ Name }) => Name === serviceName(stack, key));
+    const spec = specs.find(({ Name }) => Name === serviceName(naming, key));
     if (!node || !spec) continue;
     const others = specs.filter((other) => other !== spec);
     const problem = dependencyProblem(spec, others);

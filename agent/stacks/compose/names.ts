@@ -1,16 +1,20 @@
 /** Derives the names of cluster objects from the keys and paths in a Compose file. */
 import { createHash } from "node:crypto";
 
+export type Naming = { stack: string; isProject: boolean };
+
 const DIGEST_LENGTH = 10;
 export const DATA_NAME_LENGTH_MAX = 64;
 const SERVICE_NAME_LENGTH_MAX = 63;
 
 /**
- * Returns `<stack>_<key>`. A service name is a DNS label, so a dot or a trailing separator in the key is replaced, and
- * a long name is truncated. A digest of the key then keeps the names distinct. DNS still resolves the key, as an alias.
+ * Returns `<stack>_<key>`. A service name is a DNS label, so in a project a dot or a trailing separator in the key is
+ * replaced, and a long name is truncated. A digest of the key then keeps the names distinct. DNS still resolves the
+ * key, as an alias. `docker stack deploy` rejects such keys.
  */
-export function serviceName(stack: string, key: string): string {
+export function serviceName({ stack, isProject }: Naming, key: string): string {
   const name = `${stack}_${key}`;
+  if (!isProject) return name;
   if (name.length <= SERVICE_NAME_LENGTH_MAX && /^[\w-]*[a-zA-Z0-9]$/.test(key)) return name;
   const prefix = `${stack}_${key.replaceAll(/[^\w-]/g, "-")}`;
   return `${prefix.slice(0, SERVICE_NAME_LENGTH_MAX - DIGEST_LENGTH - 1)}-${digestOf(key)}`;

@@ -81,7 +81,7 @@ function applyBuilds(report: Report, stack: string, services: Services): Record<
       services.set(key, withEntries(service, { build: undefined }));
       continue;
     }
-    builtBy[serviceName(stack, key)] = builder;
+    builtBy[serviceName({ stack, isProject: true }, key)] = builder;
     const image = textNode(service, imageOf(stack, key, service), `${service.path}.image`);
     // A built image comes from the cluster, so no pull policy applies.
     services.set(key, withEntries(service, { image, build: undefined, pull_policy: undefined }));

@@ -82,9 +82,9 @@ export function readService(
   const ports = readPorts(report, child(service, "ports"));
   const endpointMode = readEnum(report, child(deploy, "endpoint_mode"), ["vip", "dnsrr"]);
   const spec: ServiceSpec = {
-    Name: serviceName(stack, key),
+    Name: serviceName(context, key),
     Labels: stackLabels(stack, {
-      ...dependsOnLabel(report, stack, services, child(service, "depends_on")),
+      ...dependsOnLabel(report, context, services, child(service, "depends_on")),
       ...withSecretNames(context, readTextMap(report, child(deploy, "labels"))),
       [IMAGE_LABEL]: image,
     }),

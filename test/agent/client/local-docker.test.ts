@@ -1,4 +1,4 @@
-/** The choice of the builder, with sockets that respond as an engine or as shoal, and a `docker` that prints its target. */
+/** The choice of the builder, with sockets that respond as an engine or as shoal, and a fake `docker`. */
 import { afterAll, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
