@@ -6,7 +6,11 @@ import { CHUNK_BYTES_MAX } from "../blobs/store.ts";
 
 /** A chunk is sent uncompressed unless compression shrinks it to this fraction. */
 const WORTHWHILE_RATIO = 0.9;
-const COLLECT_AFTER_BYTES = 8 * 1024 * 1024;
+const COLLECT_AFTER_BYTES = 4 * 1024 * 1024;
+/** Buffers that were in use during a minor collection are freed only by a full one. */
+const FULL_COLLECTION_AFTER = 8;
+/** A full collection blocks the thread for longer in a large cluster, so it gets only this share of the time. */
+const FULL_COLLECTION_SHARE = 0.2;
 
 export type EncodedChunk = { bytes: Uint8Array; isCompressed: boolean };
 
@@ -29,6 +33,8 @@ export async function decodeChunk({ bytes, isCompressed }: EncodedChunk): Promis
 }
 
 let uncollectedBytes = 0;
+let minorCount = 0;
+let nextFullAtMs = 0;
 
 /**
  * Call after handling a chunk. Each chunk leaves several dead buffers in sockets and parsers, and the garbage collector
@@ -38,5 +44,10 @@ export function chunkDone(byteCount: number): void {
   uncollectedBytes += byteCount;
   if (uncollectedBytes < COLLECT_AFTER_BYTES) return;
   uncollectedBytes = 0;
-  Bun.gc(false);
+  const startedAtMs = performance.now();
+  const isFull = ++minorCount >= FULL_COLLECTION_AFTER && startedAtMs >= nextFullAtMs;
+  Bun.gc(isFull);
+  if (!isFull) return;
+  minorCount = 0;
+  nextFullAtMs = startedAtMs + (performance.now() - startedAtMs) / FULL_COLLECTION_SHARE;
 }
