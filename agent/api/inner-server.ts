@@ -19,6 +19,8 @@ export function serveApp(app: App, innerSocketPath: string): Bun.Server<undefine
   Object.assign(http, { maxHeaderSize: HEAD_BYTES_MAX });
   const server = Bun.serve({
     unix: innerSocketPath,
+    // By default Bun responds to an uncaught error with a page that shows source code.
+    development: false,
     maxRequestBodySize: BACKUP_BYTES_MAX,
     // Disable Bun's 10 s idle timeout, because joining or leaving a cluster can take longer. Setting it per request
     // with `server.timeout` has no effect on requests without a body. The cast is needed because Bun's types allow this

@@ -170,6 +170,7 @@ function listen(port: number, app: Hono) {
     return Bun.serve({
       hostname: "127.0.0.1",
       port,
+      development: false,
       // Disable the idle timeout, because event and log streams can be silent for a long time.
       idleTimeout: 0,
       fetch: (request, server) => app.fetch(request, { server }),
