@@ -6,6 +6,7 @@ import { type AddressInfo, connect, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Engine } from "../../../agent/engine/client.ts";
+import { TASK_ID_LABEL } from "../../../agent/host/engine-labels.ts";
 import { createNodeCalls } from "../../../agent/volume-move/node-calls.ts";
 import type { CopyOptions } from "../../../agent/volume-move/nodes.ts";
 import { createRemoteNodes } from "../../../agent/volume-move/remote-nodes.ts";
@@ -123,7 +124,7 @@ test.each(["chmod 600 f", "touch -d @1 f", "ln -sfn b link", "touch .extra"])(
 );
 
 test("a task may use the source only in the first pass, and never the target", async () => {
-  const task = [{ Names: ["/db.1"], Labels: { "com.docker.swarm.task.id": "t" } }];
+  const task = [{ Names: ["/db.1"], Labels: { [TASK_ID_LABEL]: "t" } }];
   containers = { source: task };
   await leader().copy({ isFinal: false });
   expect(await leader().copy().catch(String)).toContain("node source: task db.1 still uses");

@@ -8,7 +8,7 @@ const CLI = resolve(import.meta.dir, "../../../../agent/client/cli");
 /** Runs `code` on a terminal, below one line of earlier output. `p` is the display. */
 function run(code: string, size = { columns: 40, rows: 10 }, term = "screen") {
   const program = `
-    const { createProgress } = await import("${CLI}/progress.ts");
+    const { createProgress } = await import("${CLI}/../progress.ts");
     const { printError } = await import("${CLI}/print.ts");
     const p = createProgress();
     const pause = () => Bun.sleep(150);
