@@ -63,6 +63,10 @@ if [ "$scope" = tests ]; then
   # For remote deployments and the volume benchmark, which start their own sshd in the lab.
   need openssh-server sshd
   need openssh-client ssh-keygen
+  need sudo sudo
+  # The ingress tests: an ACME server with its DNS server, and clients for HTTP/2 and load.
+  need pebble pebble pebble-challtestsrv
+  need nghttp2-client h2load
   need attr setfattr
   need restic restic
   need libfaketime /usr/lib/*/faketime/libfaketime.so.1
