@@ -8,6 +8,7 @@
 import type { NetworkId, NodeId, ServiceId, TaskId } from "../ids.ts";
 import type { Balancing, PublishPolicy } from "../objects/balancing.ts";
 import type { ImageCleanup } from "../objects/image-cleanup.ts";
+import type { NodeIngressSettings, Route } from "../objects/ingress.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeEncryption, NodeRole } from "../objects/node.ts";
 import type { Revocation } from "../objects/revocation.ts";
@@ -74,6 +75,8 @@ export type ServiceEntry = {
   stack?: string;
   /** True for a stateful service. DNS then also resolves `<name>-<slot>`, for the service's name and for each alias. */
   isStateful?: true;
+  /** The HTTP routes that the service holds. Absent if it has none. */
+  routes?: Route[];
 };
 
 /**
@@ -133,6 +136,8 @@ export type NodeSettings = {
   imageCleanup?: ImageCleanup;
   /** The revoked API certificates. Absent if none was ever revoked. */
   revocations?: Revocation[];
+  /** Present while HTTP ingress is enabled. */
+  ingress?: NodeIngressSettings;
 };
 
 /**

@@ -11,6 +11,7 @@
 import { unreachable } from "../assert.ts";
 import { trustedRoots } from "../ca/root-rotation.ts";
 import type { NodeId, TaskId } from "../ids.ts";
+import { nodeIngressSettings } from "../ingress/node-settings.ts";
 import type { Attachment } from "../objects/attachment.ts";
 import {
   type Balancing,
@@ -167,6 +168,7 @@ export function settingsItem(
       hostname: node.description?.Hostname ?? "",
       ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),
       ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
+      ...(cluster.ingress ? { ingress: nodeIngressSettings(cluster.ingress) } : {}),
     },
   };
 }

@@ -2,6 +2,7 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup } from "./backup.ts";
+import type { IngressSettings } from "./ingress.ts";
 import type { RevocationList } from "./revocation.ts";
 
 /**
@@ -99,6 +100,7 @@ export type Cluster = ObjectMeta & {
   backup?: ClusterBackup;
   backupTimer?: BackupTimer;
   revocations?: RevocationList;
+  ingress?: IngressSettings;
 };
 
 /**

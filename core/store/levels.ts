@@ -52,6 +52,8 @@ export const VOLUMES_LEVEL = 3;
 export const DEPLOYMENTS_LEVEL = 3;
 /** From this feature level on, the leader sends the list of revoked API certificates to the nodes. */
 export const REVOCATION_LEVEL = 3;
+/** From this feature level on, the cluster stores HTTP routes and certificates, and nodes configure the proxy. */
+export const INGRESS_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -1,0 +1,64 @@
+/** The settings and routes of the HTTP ingress (agent/ingress/DESIGN.md). */
+
+/** The name of the global service that runs the proxy. */
+export const PROXY_SERVICE_NAME = "shoal-ingress";
+/** Marks the proxy's service. Users cannot set it. */
+export const PROXY_LABEL = "shoal.ingress-proxy";
+
+/** How a route treats plain HTTP. `off` also means that the route needs no certificate. */
+export const TLS_MODES = ["redirect", "optional", "off"] as const;
+/** The protocol between the proxy and the tasks. `h2c` is HTTP/2 without TLS, which gRPC needs. */
+export const ROUTE_PROTOCOLS = ["http", "h2c"] as const;
+
+/** Sends the requests for a hostname and path to a port of a service's tasks. */
+export type Route = {
+  /** A lower-case ASCII hostname. A leading `*.` matches exactly one label. An exact hostname takes precedence. */
+  host: string;
+  /** A prefix of whole path segments without a trailing slash, or `/`. The longest prefix wins. */
+  path: string;
+  port: number;
+  protocol: (typeof ROUTE_PROTOCOLS)[number];
+  tls: (typeof TLS_MODES)[number];
+};
+
+export type AcmeSettings = {
+  email: string;
+  directoryUrl: string;
+  /** Root certificates to trust for `directoryUrl`, in addition to the system's. */
+  caPem?: string;
+};
+
+/** The part of the settings that nodes need. */
+export type ProxySettings = {
+  httpPort: number;
+  httpsPort: number;
+  /** How long a replaced proxy worker may keep its open connections, such as WebSockets. */
+  reloadGraceMs: number;
+  /** The most replaced workers that may exist at a time. */
+  oldWorkersMax: number;
+  hasAccessLog: boolean;
+};
+
+/** Present in the cluster object while ingress is enabled. */
+export type IngressSettings = ProxySettings & {
+  image: string;
+  /** Placement constraints of the proxy's service. */
+  constraints: string[];
+  /** Absent if the cluster uses only certificates that users supply. */
+  acme?: AcmeSettings;
+};
+
+/** Sent to nodes with their settings while ingress is enabled. */
+export type NodeIngressSettings = ProxySettings & {
+  /** The thumbprint of the ACME account key, with which any proxy can answer an HTTP-01 challenge. */
+  acmeThumbprint?: string;
+};
+
+/** A certificate as the proxy needs it. `pem` contains the chain and the private key. */
+export type ProxyCertificate = { id: string; names: string[]; pem: string };
+
+/** Reports whether a route's hostname or a certificate's name covers `host`. */
+export function coversHost(name: string, host: string): boolean {
+  if (name === host) return true;
+  return name.startsWith("*.") && host.slice(host.indexOf(".")) === name.slice(1);
+}
