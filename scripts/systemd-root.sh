@@ -26,6 +26,7 @@ if [ -z "$mirror" ]; then
   exit 1
 fi
 packages=systemd,systemd-sysv,dbus,docker.io,docker-cli,iproute2,iputils-ping,procps,kmod,nftables,curl
+packages=$packages,openssh-server,sudo
 # dpkg syncs every file, so a tmpfs is several times faster. The mount namespace also drops debootstrap's own mounts.
 # shellcheck disable=SC2016 # The inner shell expands these.
 unshare --mount sh -ec '
@@ -35,4 +36,6 @@ unshare --mount sh -ec '
   cp -ax "$1/memory/root" "$1/"' - "$place" "$mirror" "$packages"
 # Lab hosts have no route to a mirror.
 for timer in apt-daily apt-daily-upgrade; do ln -s /dev/null "$place/root/etc/systemd/system/$timer.timer"; done
+# Each host that needs sshd creates its own host key and starts the service (lab/systemd-ssh.ts).
+rm -f "$place"/root/etc/ssh/ssh_host_* "$place"/root/etc/systemd/system/*.wants/ssh*
 mv -T "$place/root" "$dir"

@@ -1,4 +1,5 @@
 /** A lab whose hosts boot systemd (systemd-host.ts). The network, client and removal are those of any other lab. */
+import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { LONG_HANG_MS, run } from "./command.ts";
 import { storageDriver } from "./host.ts";
@@ -20,7 +21,10 @@ export type SystemdLab = Pick<Lab, "name" | "dir" | "client" | "down"> & {
 };
 
 const CHECKOUT = join(import.meta.dir, "../..");
-const ROOT_DIR = join(CHECKOUT, ".tools/systemd-root");
+const ROOT_SCRIPT = join(CHECKOUT, "scripts/systemd-root.sh");
+/** The name depends on the script, so a changed script builds a new root and running labs keep theirs. */
+const ROOT_VERSION = Bun.SHA256.hash(readFileSync(ROOT_SCRIPT), "hex").slice(0, 12);
+const ROOT_DIR = join(CHECKOUT, `.tools/systemd-root-${ROOT_VERSION}`);
 
 /**
  * Boots the hosts and loads the lab's images. The first call in a checkout also builds the hosts' root file system,
@@ -28,7 +32,7 @@ const ROOT_DIR = join(CHECKOUT, ".tools/systemd-root");
  * @throws {Error} when a step fails. A partly created lab is removed.
  */
 export async function createSystemdLab(options: SystemdLabOptions = {}): Promise<SystemdLab> {
-  await run([join(CHECKOUT, "scripts/systemd-root.sh"), ROOT_DIR], { timeoutMs: LONG_HANG_MS });
+  await run([ROOT_SCRIPT, ROOT_DIR], { timeoutMs: LONG_HANG_MS });
   return createLabNetwork(options, async (lab) => {
     const place = { name: lab.name, dir: lab.dir, hostCount: lab.hosts.length };
     const hosts = lab.hosts.map(({ index }) =>
