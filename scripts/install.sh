@@ -13,6 +13,7 @@
 #   --default-socket     Serve the cluster API on /var/run/docker.sock, so that docker works without DOCKER_HOST.
 #                        Later installations keep this setting
 #   --no-default-socket  Return /var/run/docker.sock to the engine
+#   --beside-swarm       Accept an engine that is in a Docker Swarm, to move its stacks with "shoal import"
 #   --no-start           Install without starting the agent
 #   --root DIR           Install into DIR, for building an image; skips the host check and starts nothing
 #   --force              With --uninstall: proceed even if the node is in a cluster, deleting its containers and state
@@ -34,6 +35,7 @@ start=1
 force=0
 purge=0
 default_socket=as_it_is
+beside_swarm=0
 
 fail() { echo "install: $*" >&2; exit 1; }
 need_value() { [ $# -ge 2 ] || fail "$1 needs a value"; }
@@ -47,6 +49,7 @@ while [ $# -gt 0 ]; do
     --uninstall) action=uninstall ;;
     --default-socket) default_socket=cluster ;;
     --no-default-socket) default_socket=engine ;;
+    --beside-swarm) beside_swarm=1 ;;
     --no-start) start=0 ;;
     --force) force=1 ;;
     --purge) purge=1 ;;
@@ -82,6 +85,8 @@ runs_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ] && has systemctl; 
 
 # ---- host requirements ----------------------------------------------------------------------------
 problems=0
+cluster_ports="2377/tcp 4789/udp"
+init_flags=
 good() { printf '  ok       %s\n' "$1"; }
 bad() { printf '  MISSING  %s: %s\n' "$1" "$2"; problems=$((problems + 1)); }
 note() { printf '  note     %s\n' "$1"; }
@@ -117,8 +122,7 @@ check_engine() {
   case $(docker -H unix://$socket info -f '{{.Swarm.LocalNodeState}} {{.LiveRestoreEnabled}}' 2>/dev/null) in
     inactive\ true) ;;
     inactive\ *) note "live-restore is disabled: restarting Docker will stop all containers" ;;
-    *) bad "Docker Engine with swarm mode off" "leaving a swarm deletes its secrets, configs and services, so export \
-them first (shoal help migration), then run docker -H unix://$socket swarm leave" ;;
+    *) check_swarm ;;
   esac
   case $(docker -H unix://$socket info -f '{{json .}}' 2>/dev/null) in
     *'"FirewallBackend":{"Driver":"nftables'*)
@@ -131,13 +135,30 @@ set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart Do
   fi
 }
 
+# The ports and the pool are those of agent/host/beside-swarm.ts. An upgrade needs no --beside-swarm.
+check_swarm() {
+  if [ $beside_swarm = 0 ] && [ ! -e $state/node.json ]; then
+    bad "Docker Engine with swarm mode off" "add --beside-swarm to run shoal next to Swarm, then move the stacks with \
+\"shoal import\" (shoal help migration). Do not leave Swarm first: that deletes its secrets, configs and service definitions"
+    return
+  fi
+  cluster_ports="2387/tcp 4799/udp"
+  init_flags=" --listen-addr 0.0.0.0:2387 --data-path-port 4799 --default-addr-pool 10.208.0.0/12"
+  note "the engine is in a Docker Swarm, so shoal needs its own ports between the hosts: $cluster_ports"
+  note "Swarm does not allow live-restore: until you enable it, restarting Docker will stop all containers"
+  if [ $default_socket = cluster ] || [ -S $engine_socket ]; then
+    note "docker.sock serves shoal, which hides Swarm from the docker CLI and from containers that mount the socket; \
+to reach Swarm, use docker -H unix://$engine_socket"
+  fi
+}
+
 # Checks the zone of the default route's interface. Zones that match other hosts by source address are not checked.
 check_firewalld_ports() {
   device=$(ip -4 route show default 2>/dev/null | sed -n 's/.* dev \([^ ]*\).*/\1/p' | head -n 1)
   zone=$(firewall-cmd "--get-zone-of-interface=$device" 2>/dev/null) || zone=$(firewall-cmd --get-default-zone)
   [ "$(firewall-cmd --permanent "--zone=$zone" --get-target 2>/dev/null)" != ACCEPT ] || return 0
   closed=
-  for port in 2377/tcp 4789/udp; do
+  for port in $cluster_ports; do
     firewall-cmd "--zone=$zone" "--query-port=$port" >/dev/null 2>&1 || closed="$closed --add-port=$port"
   done
   [ -n "$closed" ] || return 0
@@ -402,7 +423,7 @@ install_all() {
     echo "To point the docker CLI at shoal, run:"
     echo "  export DOCKER_HOST=unix:///run/shoal/docker.sock"
   fi
-  echo 'Create a cluster with "docker swarm init", or join one with "docker swarm join".'
+  echo "Create a cluster with \"docker swarm init$init_flags\", or join one with \"docker swarm join\"."
 }
 
 stage_binary() {

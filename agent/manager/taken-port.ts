@@ -5,6 +5,7 @@
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { createEngine } from "../engine/client.ts";
+import { BESIDE_SWARM, LEAVING_SWARM_WARNING } from "../host/beside-swarm.ts";
 
 const infoSchema = z.object({ Swarm: z.object({ LocalNodeState: z.string() }) });
 
@@ -21,7 +22,7 @@ export async function explainTakenPort(error: unknown, engineSocket: string): Pr
   if (state === "inactive") return error;
   return new ClusterError(
     error.code,
-    `${error.message}. The port is in use because this host's Docker Engine is in Docker's built-in swarm mode. To leave that swarm and stop its services on this host, run: docker -H unix://${engineSocket} swarm leave --force`,
+    `${error.message}. The port is in use because this host's Docker Engine is in Docker's built-in swarm mode. To run shoal beside that Swarm, create the cluster or join it with --listen-addr 0.0.0.0:${BESIDE_SWARM.controlPort}. ${LEAVING_SWARM_WARNING}`,
     { cause: error },
   );
 }

@@ -20,7 +20,7 @@ const taken = new ClusterError("unavailable", "Cannot listen on 0.0.0.0:2377: li
 
 test("a port held by the engine's own swarm gets a remedy, and other errors are unchanged", async () => {
   const told = await explainTakenPort(taken, socket);
-  expect(String(told)).toContain(`docker -H unix://${socket} swarm leave --force`);
+  expect(String(told)).toMatch(/--listen-addr 0.0.0.0:2387.*deletes its secrets.*shoal import/);
   state = "inactive";
   expect(await explainTakenPort(taken, socket)).toBe(taken);
   expect(await explainTakenPort(taken, join(dir, "none.sock"))).toBe(taken);
