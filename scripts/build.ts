@@ -9,10 +9,13 @@
  * .env and bunfig.toml in its working directory.
  */
 import { $ } from "bun";
-import { existsSync, mkdirSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
+import { existsSync, mkdirSync, renameSync, rmSync, statSync } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { bundlePage } from "../agent/client/console/bundle.ts";
+import { VERSION } from "../agent/host/version.ts";
+import { OWN_PLATFORM, type Platform, PLATFORMS } from "./release/platforms.ts";
+import { unpackRuntime } from "./release/runtimes.ts";
 
 const ROOT = join(import.meta.dir, "..");
 
@@ -59,8 +62,8 @@ const stubPlugin: Bun.BunPlugin = {
 
 export type BuildOptions = {
   outfile: string;
-  /** Defaults to the architecture of this machine. */
-  target?: "bun-linux-x64" | "bun-linux-arm64";
+  /** Defaults to the platform of this machine. */
+  platform?: Platform;
   /** Defaults to {@link ENTRY_POINTS}. The first entry is the main module. */
   entryPoints?: string[];
   /** Overrides the feature level of core/store/levels.ts, so that upgrade tests can simulate a future version. */
@@ -77,22 +80,34 @@ async function gitCommit(): Promise<string> {
 
 /** Compiles the agent and replaces the output file atomically. Throws with the compiler's messages on failure. */
 export async function build(options: BuildOptions): Promise<{ sizeBytes: number }> {
-  // The cast is safe because this is the project's own package.json.
-  const version = (
-    JSON.parse(readFileSync(join(ROOT, "package.json"), "utf8")) as { version: string }
-  ).version;
   const outfile = resolve(options.outfile);
   // Build in a separate directory, because Bun writes source maps next to the binary, which also embeds them.
   const workDir = join(dirname(outfile), `.build-${process.pid}`);
   const temporary = join(workDir, basename(outfile));
   mkdirSync(workDir, { recursive: true });
+  try {
+    await compile(temporary, options);
+    // A running binary cannot be written to (ETXTBSY), but it can be replaced.
+    renameSync(temporary, outfile);
+  } finally {
+    rmSync(workDir, { recursive: true, force: true });
+  }
+  return { sizeBytes: statSync(outfile).size };
+}
+
+async function compile(outfile: string, options: BuildOptions): Promise<void> {
+  const { platform = OWN_PLATFORM } = options;
+  const crossCompile = platform !== OWN_PLATFORM && {
+    target: PLATFORMS[platform].target,
+    executablePath: await unpackRuntime(platform, dirname(outfile)),
+  };
   const result = await Bun.build({
     entrypoints: (options.entryPoints ?? ENTRY_POINTS).map((path) => resolve(ROOT, path)),
     compile: {
-      outfile: temporary,
+      outfile,
       autoloadDotenv: false,
       autoloadBunfig: false,
-      ...(options.target ? { target: options.target } : {}),
+      ...crossCompile,
     },
     plugins: [stubPlugin],
     minify: true,
@@ -102,21 +117,15 @@ export async function build(options: BuildOptions): Promise<{ sizeBytes: number 
     format: "esm",
     sourcemap: "inline",
     define: {
-      SHOAL_VERSION: JSON.stringify(version),
+      SHOAL_VERSION: JSON.stringify(VERSION.version),
       SHOAL_COMMIT: JSON.stringify(await gitCommit()),
       SHOAL_PAGE: JSON.stringify(await bundlePage()),
       ...(options.level === undefined ? {} : { SHOAL_LEVEL: JSON.stringify(options.level) }),
     },
     throw: false,
   });
-  if (!result.success) {
-    rmSync(workDir, { recursive: true, force: true });
+  if (!result.success)
     throw new Error(`Cannot compile the agent:\n${result.logs.map(String).join("\n")}`);
-  }
-  // A running binary cannot be written to (ETXTBSY), but it can be replaced.
-  renameSync(temporary, outfile);
-  rmSync(workDir, { recursive: true, force: true });
-  return { sizeBytes: statSync(outfile).size };
 }
 
 if (import.meta.main) {
@@ -136,7 +145,7 @@ if (import.meta.main) {
   const startedMs = performance.now();
   const { sizeBytes } = await build({
     outfile,
-    ...(values.arm64 ? { target: "bun-linux-arm64" as const } : {}),
+    ...(values.arm64 ? { platform: "linux-arm64" as const } : {}),
     ...(values.level === undefined ? {} : { level: Number(values.level) }),
   });
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1);

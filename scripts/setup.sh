@@ -46,6 +46,10 @@ fi
 if [ "$scope" = tests ]; then
   need shellcheck shellcheck
   need git git
+  # For the Windows archive, and for checking the man page.
+  need zip zip
+  need unzip unzip
+  need groff-base groff
   # The terminal and the shells for the tests of progress output and completion.
   need tmux tmux
   need zsh zsh

@@ -26,15 +26,21 @@ export function agentCommand(): Command {
   return agent;
 }
 
-export function commandReference(): string {
-  const commands = documentedCommands(program).toSorted((a, b) =>
+export function sortedCommands(): Command[] {
+  return documentedCommands(program).toSorted((a, b) =>
     commandPath(a).localeCompare(commandPath(b), "en"),
   );
-  const endpointOptions = commands.find(hasEndpointFlags)?.options.filter(isEndpointFlag) ?? [];
+}
+
+export function endpointOptions(): Option[] {
+  return sortedCommands().find(hasEndpointFlags)?.options.filter(isEndpointFlag) ?? [];
+}
+
+export function commandReference(): string {
   return [
     "## Options that select the cluster",
-    table(["Option", "Description"], endpointOptions.map(optionRow)),
-    ...commands.map(commandSection),
+    table(["Option", "Description"], endpointOptions().map(optionRow)),
+    ...sortedCommands().map(commandSection),
   ].join("\n\n");
 }
 
@@ -42,7 +48,7 @@ export function agentFlagTable(): string {
   const rows = visibleOptions(agentCommand()).map((option) => [
     code(option.flags),
     option.envVar === undefined ? "" : code(option.envVar),
-    describe(option),
+    describeParameter(option),
   ]);
   return table(["Flag", "Variable", "Description"], rows);
 }
@@ -58,19 +64,28 @@ export function documentedCommands(command: Command): Command[] {
 /** These commands accept the endpoint flags only to refuse a remote cluster. */
 const LOCAL_COMMANDS = new Set(["restore"]);
 
-function commandSection(command: Command): string {
+/** Returns the documented arguments and options of a command, without the options that select the cluster. */
+export function ownParameters(command: Command): { operands: Argument[]; options: Option[] } {
   const hasEndpoint = hasEndpointFlags(command);
-  const options = visibleOptions(command).filter((it) => !(hasEndpoint && isEndpointFlag(it)));
-  const rows = [
-    ...command.registeredArguments.filter((it) => it.description !== "").map(argumentRow),
-    ...options.map(optionRow),
-  ];
+  return {
+    operands: command.registeredArguments.filter((it) => it.description !== ""),
+    options: visibleOptions(command).filter((it) => !(hasEndpoint && isEndpointFlag(it))),
+  };
+}
+
+export function summaryOf(command: Command): string {
   const description = `${capitalize(command.description()).replace(/\.$/, "")}.`;
+  return hasEndpointFlags(command) && !LOCAL_COMMANDS.has(command.name())
+    ? `${description} Use \`--context\`, \`--host\` or \`--socket\` to select the cluster.`
+    : description;
+}
+
+function commandSection(command: Command): string {
+  const { operands, options } = ownParameters(command);
+  const rows = [...operands.map(argumentRow), ...options.map(optionRow)];
   const parts = [
     `## ${commandPath(command)}`,
-    hasEndpoint && !LOCAL_COMMANDS.has(command.name())
-      ? `${description} Use \`--context\`, \`--host\` or \`--socket\` to select the cluster.`
-      : description,
+    summaryOf(command),
     `\`\`\`text\n${commandPath(command)} ${command.usage()}\n\`\`\``,
   ];
   if (command === agentCommand()) parts.push("For the options, see `shoal help configuration`.");
@@ -92,17 +107,19 @@ function isEndpointFlag(option: Option): boolean {
 
 function argumentRow(argument: Argument): string[] {
   const name = argument.required ? `<${argument.name()}>` : `[${argument.name()}]`;
-  return [code(name), describe(argument)];
+  return [code(name), describeParameter(argument)];
 }
 
 function optionRow(option: Option): string[] {
-  return [code(option.flags), `${describe(option)}${option.mandatory ? ". Required" : ""}`];
+  return [code(option.flags), describeParameter(option)];
 }
 
-function describe({ description, argChoices, defaultValue }: Option | Argument): string {
+export function describeParameter(parameter: Option | Argument): string {
+  const { description, argChoices, defaultValue } = parameter;
   return [
     capitalize(description).replace(/\.$/, ""),
     ...(argChoices ? [`Values: ${codeList(argChoices)}`] : []),
     ...(typeof defaultValue === "string" ? [`Default: ${code(defaultValue)}`] : []),
+    ...("mandatory" in parameter && parameter.mandatory ? ["Required"] : []),
   ].join(". ");
 }
