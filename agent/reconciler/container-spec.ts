@@ -46,6 +46,7 @@ import {
   type TemplateContext,
 } from "../../core/objects/template.ts";
 import { engineNameOf } from "../../core/objects/image.ts";
+import { hasRouteLabels } from "../../core/ingress/labels.ts";
 
 /** Docker's default container stop timeout. */
 export const STOP_GRACE_SECONDS_DEFAULT = 10;
@@ -361,12 +362,14 @@ function networkLegs(input: ContainerInput): Leg[] {
 const GW_PRIORITY_ENGINE = 28;
 
 /**
- * Selects the network that provides the container's default route. A task that publishes ingress ports must send its
- * replies through an overlay network. Engines without GwPriority always use the network whose name sorts first. On
+ * Selects the network that provides the container's default route. A task with ingress ports or HTTP routes must send
+ * its replies through an overlay network. Engines without GwPriority always use the network whose name sorts first. On
  * those engines, the task is rejected if that network has a local driver such as macvlan.
  */
 function withDefaultRoute({ task, platform }: ContainerInput, legs: Leg[]): Leg[] {
-  const isPublished = (task.ports ?? []).some((port) => port.PublishMode === "ingress");
+  const isPublished =
+    (task.ports ?? []).some((port) => port.PublishMode === "ingress") ||
+    hasRouteLabels(task.serviceLabels);
   const [first] = legs;
   const overlay = legs.find(({ network }) => !isNodeLocal(network) && !network.spec.Internal);
   const preferred = (isPublished && overlay) || first;

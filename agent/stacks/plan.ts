@@ -29,6 +29,7 @@ import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
 import { planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
+import { validateStackRoutes } from "../specs/validate/routes.ts";
 
 export type StackPlan = {
   changes: StackChange[];
@@ -84,6 +85,7 @@ export function planStack(
       planServiceWithRecovery(draft, existingStack, service),
     );
   }
+  validateStackRoutes(draft.scratch.view, draft.stack);
   finishCanaryPlan(draft);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);

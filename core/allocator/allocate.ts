@@ -1,10 +1,10 @@
 /**
- * The allocator. It assigns published ports and virtual IPs (VIPs) to services, and addresses to new tasks.
+ * The allocator. It assigns published ports, virtual IPs (VIPs) and HTTP routes to services, and addresses to new tasks.
  *
  * 1. A service keeps its VIPs and dynamic ports across updates.
  * 2. A task leaves the state `new` only once it has all of its addresses and its service's endpoint is up to date.
- * 3. A task joins the ingress network only if its service publishes ingress ports and it has no other route to the
- *    outside. Any non-internal overlay network provides such a route.
+ * 3. A task joins the ingress network only if its service has ingress ports or HTTP routes, and it has no other route
+ *    to the outside. Any non-internal overlay network provides such a route.
  * 4. A task's addresses are released only when the task is dead (`holdsAddresses`), because a down node may still run
  *    it.
  *
@@ -35,11 +35,14 @@ import {
 } from "./ipam.ts";
 import { allocatePorts, openPortTable, type PortTable } from "./ports.ts";
 import { reserveAddresses, takeSlotAddresses } from "./slot-addresses.ts";
+import { allocateRoutes } from "./routes.ts";
+import { hasRouteLabels } from "../ingress/labels.ts";
 
 type Pools = Map<string, AddressPool>;
 
 export const planAllocation: Planner = (input) => {
   const draft = openDraft(input);
+  allocateRoutes(draft);
   const services = input.view
     .services()
     .filter((service) => service.endpoint?.specVersion !== service.specVersion);
@@ -186,7 +189,9 @@ function attachmentsOf(
       slotName === undefined || network.predefined ? [] : [slotName, ...slotAliases];
     attachments.push({ network, aliases: [...(Aliases ?? []), ...extraAliases] });
   }
-  const isPublished = endpoint.ports.some((port) => port.PublishMode === "ingress");
+  const isPublished =
+    endpoint.ports.some((port) => port.PublishMode === "ingress") ||
+    hasRouteLabels(view.service(task.serviceId)?.spec.Labels);
   const hasExternalRoute = attachments.some(
     ({ network }) =>
       (isOverlay(network) && !network.spec.Internal) ||

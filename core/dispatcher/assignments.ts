@@ -312,6 +312,7 @@ function serviceItem(service: Service): AssignmentItem | undefined {
       ...(stack ? { stack } : {}),
       ...(isStateful(spec) ? { isStateful: true } : {}),
       ...balancingPart(balancingOf(spec.Labels)),
+      ...(service.routing?.routes.length ? { routes: service.routing.routes } : {}),
     },
   };
 }

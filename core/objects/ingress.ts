@@ -21,6 +21,15 @@ export type Route = {
   tls: (typeof TLS_MODES)[number];
 };
 
+/** The allocator's decision on the routes that a service's labels declare. */
+export type ServiceRouting = {
+  /** The stack for which the routes were granted, or an empty string. */
+  owner: string;
+  routes: Route[];
+  /** Why other routes were left out. */
+  problems?: string[];
+};
+
 export type AcmeSettings = {
   email: string;
   directoryUrl: string;

@@ -3,6 +3,7 @@ import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { SlotRecord } from "./stateful.ts";
 import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
+import type { ServiceRouting } from "./ingress.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
 export type PublishMode = "ingress" | "host";
@@ -78,6 +79,8 @@ export type Service = ObjectMeta & {
    * The service's allocated ports and virtual IPs. Absent until the allocator has processed the current `specVersion`.
    */
   endpoint?: ServiceEndpoint;
+  /** Set by the allocator if the service has `shoal.ingress.*` labels. */
+  routing?: ServiceRouting;
   updateStatus?: UpdateStatus;
   /**
    * The last version that converged, to which a failed update rolls back. It is present only until `spec` has converged

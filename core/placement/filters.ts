@@ -12,6 +12,8 @@ import { architectureOf, type Constraint, readConstraints, satisfiesAll } from "
 import { type Amounts, hostPortsOf, type NodeInfo, reservationsOf } from "./node-info.ts";
 import { type VolumeObstacle, volumeObstacles } from "./volume-obstacles.ts";
 import { imageObstacle } from "./image-fit.ts";
+import { PROXY_LABEL } from "../objects/ingress.ts";
+import { INGRESS_LEVEL, nodeLevel } from "../store/levels.ts";
 
 /** A task's requirements for a node. */
 export type TaskRequirements = {
@@ -29,6 +31,8 @@ export type TaskRequirements = {
   replaces: TaskId | undefined;
   /** True if the task is attached to an encrypted network. */
   isEncrypted: boolean;
+  /** True if the task runs the ingress proxy, which the node's agent must configure. */
+  isProxy: boolean;
   /** Returns why the task must not use a node's copies of its volumes. Undefined if the task has no local volumes. */
   volumeObstacle: ((node: NodeObject) => VolumeObstacle | undefined) | undefined;
 };
@@ -55,6 +59,7 @@ export function requirementsOf(task: Task, view: ClusterView): TaskRequirements 
     hostPorts: hostPortsOf(task),
     maxReplicas: placement?.MaxReplicas ?? 0,
     replaces: task.replaces,
+    isProxy: PROXY_LABEL in task.serviceLabels,
     volumeObstacle: volumeObstacles(view, task),
     isEncrypted: (task.networks ?? []).some(({ networkId }) => {
       const network = view.network(networkId);
@@ -117,6 +122,11 @@ export const FILTERS: readonly Filter[] = [
     name: "version",
     check: ({ image }, { node }) => imageObstacle(image, node) !== "version",
     explain: (count) => `shoal is too old for cluster images on ${nodes(count)}`,
+  },
+  {
+    name: "ingress",
+    check: ({ isProxy }, { node }) => !isProxy || nodeLevel(node) >= INGRESS_LEVEL,
+    explain: (count) => `shoal is too old for HTTP ingress on ${nodes(count)}`,
   },
   {
     name: "host-port",

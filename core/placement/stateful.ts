@@ -37,6 +37,7 @@ import { findDataPlaces } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
 import { compareTasks, shouldRun, type Slot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
+import { hasRouteLabels } from "../ingress/labels.ts";
 
 /** Returns the node to which the slot is pinned, or undefined if its next task may run anywhere. */
 export function pinnedNodeOf(
@@ -230,12 +231,13 @@ function withoutUnusedNetworks(view: ClusterView, service: Service): Record<numb
 function networksOf(view: ClusterView, service: Service): Set<NetworkId> {
   const networkIds = new Set<NetworkId>();
   const specs = isUpdateUnfinished(service) ? retainedSpecsOf(service) : [service.spec];
-  for (const { TaskTemplate, EndpointSpec } of specs) {
+  for (const { TaskTemplate, EndpointSpec, Labels } of specs) {
     for (const { Target } of TaskTemplate.Networks ?? []) {
       const network = view.network(Target) ?? view.networkByName(Target);
       if (network) networkIds.add(network.id);
     }
-    if (!EndpointSpec?.Ports?.some(({ PublishMode }) => PublishMode !== "host")) continue;
+    const isPublished = EndpointSpec?.Ports?.some(({ PublishMode }) => PublishMode !== "host");
+    if (!isPublished && !hasRouteLabels(Labels)) continue;
     for (const network of view.networks()) if (network.spec.Ingress) networkIds.add(network.id);
   }
   for (const task of view.tasksByService(service.id)) {

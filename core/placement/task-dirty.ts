@@ -3,11 +3,13 @@ import { isTaskDead, type Task, type TaskSpec, taskStateAtLeast } from "../objec
 import { matchesConstraints } from "./constraint.ts";
 import { supportsPlatform } from "./filters.ts";
 import type { ClusterView } from "../store/view.ts";
+import { hasRouteLabels } from "../ingress/labels.ts";
+import { isOverlay, type Network } from "../objects/network.ts";
 
 /**
  * Reports whether the task differs from its service's spec, so that an update must replace it. These changes do not
  * replace a task:
- * - a change to the replica count, the service's own labels or its update settings
+ * - a change to the replica count, the service's own labels (but see `lacksIngressNetwork`) or its update settings
  * - a placement change that the task's node still satisfies
  * - new registry credentials, once the image has been pulled
  * - a change to the endpoint mode alone (unlike in SwarmKit), because DNS names and VIPs are served outside the task
@@ -15,7 +17,7 @@ import type { ClusterView } from "../store/view.ts";
  */
 export function isTaskDirty(view: ClusterView, service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
-  if (isOutdated(service, task)) return true;
+  if (isOutdated(service, task) || lacksIngressNetwork(view, service, task)) return true;
   const desired = service.spec.TaskTemplate;
   if (isSameSpec(task.spec.Placement, desired.Placement)) return false;
   // Replace an unscheduled task, which could otherwise wait forever for its old constraints.
@@ -26,6 +28,14 @@ export function isTaskDirty(view: ClusterView, service: Service, task: Task): bo
     !matchesConstraints(desired.Placement?.Constraints ?? [], node) ||
     !supportsPlatform(desired.Placement?.Platforms ?? [], node)
   );
+}
+
+/** Reports whether the service has gained an HTTP route, and the task has no address that the proxies can reach. */
+function lacksIngressNetwork(view: ClusterView, { spec }: Service, { networks }: Task): boolean {
+  if (networks === undefined || !hasRouteLabels(spec.Labels)) return false;
+  const isExternal = (network?: Network) => network && isOverlay(network) && !network.spec.Internal;
+  if (networks.some(({ networkId }) => isExternal(view.network(networkId)))) return false;
+  return view.networks().some((network) => network.spec.Ingress);
 }
 
 /** Like `isTaskDirty`, but ignores placement: it compares only the container, resources and ports. */

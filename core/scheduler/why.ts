@@ -235,10 +235,11 @@ function reasonsOf(name: Filter["name"], situation: Situation): NodeReason[] {
       ];
     }
     case "version":
+    case "ingress":
       return [
         {
           filter,
-          text: "the node's shoal is too old to run images that the cluster stores",
+          text: `the node's shoal is too old to run ${name === "ingress" ? "the ingress proxy" : "images that the cluster stores"}`,
           fix: "upgrade shoal on the node",
         },
       ];

@@ -97,6 +97,37 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
       "Sets the time between a task's removal from the load balancers and its stop signal",
     topic: "services",
   },
+  "shoal.ingress.host": {
+    scope: "service",
+    values: "Comma-separated hostnames, such as `app.example.com` or `*.example.com`",
+    description:
+      "Routes HTTP requests for these hostnames to the service. Use `shoal.ingress.NAME.host` and so on for further routes",
+    topic: "ingress",
+  },
+  "shoal.ingress.path": {
+    scope: "service",
+    values: "A path prefix; the default is `/`",
+    description: "Limits the route to requests below this path",
+    topic: "ingress",
+  },
+  "shoal.ingress.port": {
+    scope: "service",
+    values: "A port number. The default is the target of the published port, or 80",
+    description: "Sets the container port that receives the requests",
+    topic: "ingress",
+  },
+  "shoal.ingress.protocol": {
+    scope: "service",
+    values: "`http` (default), `h2c`",
+    description: "Selects the protocol between the proxy and the tasks. gRPC needs `h2c`",
+    topic: "ingress",
+  },
+  "shoal.ingress.tls": {
+    scope: "service",
+    values: "`redirect` (default), `optional`, `off`",
+    description: "Selects whether the route is served over HTTPS, and whether HTTP redirects to it",
+    topic: "ingress",
+  },
   "shoal.listen": {
     scope: "service",
     values: "A duration up to `1h`, or `none`",
@@ -230,6 +261,11 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     scope: "internal",
     setOn: "Standalone containers",
     description: "The gateway address that shoal configured as the container's DNS server",
+  },
+  "shoal.ingress-proxy": {
+    scope: "internal",
+    setOn: "The service `shoal-ingress`",
+    description: "Marks the service that runs the ingress proxy",
   },
   "shoal.network.config-from": {
     scope: "internal",

@@ -46,6 +46,7 @@ import { isOlder } from "../../engine/api-version.ts";
 import { randomName } from "./name-generator.ts";
 import { route } from "./route.ts";
 import { resolveServiceImage } from "./image-names.ts";
+import { rejectProxyChange, validateRoutesInStack } from "../../specs/validate/routes.ts";
 
 const FILTERS = ["id", "label", "mode", "name", "runtime"] as const;
 
@@ -86,6 +87,7 @@ export const SERVICE_ROUTES = [
         const name = spec.Name || freshName(view, context);
         const namedSpec = resolveContainerOptions(withAuth({ ...spec, Name: name }, auth));
         validateServiceSpec(view, namedSpec);
+        validateRoutesInStack(view, namedSpec);
         if (view.serviceByName(name)) {
           throw controlError(
             "name-conflict",
@@ -158,6 +160,7 @@ export const SERVICE_ROUTES = [
             ),
           );
           validateServiceSpec(view, newSpec, service);
+          validateRoutesInStack(view, newSpec, service);
           const action = updateAction(view, service, newSpec, { version, nowMs: deps.nowMs() });
           updateWarnings = [...specWarnings(view, newSpec), ...canaryWarnings(service, action)];
           return action;
@@ -176,6 +179,7 @@ export const SERVICE_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       const service = await deps.read((view) => findScopedService(view, c.req.param("id")));
+      rejectProxyChange(service.spec);
       await propose(context, [{ type: "remove", table: "service", id: service.id }]);
       return c.body(null, 200);
     },

@@ -10,6 +10,7 @@ import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import builds from "../../manual/builds.md" with { type: "text" };
 import canary from "../../manual/canary.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
+import ingress from "../../manual/ingress.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
@@ -50,6 +51,7 @@ export const PAGES: Record<Topic, string> = {
   builds,
   canary,
   deploy,
+  ingress,
   images,
   stateful,
   volumes,

@@ -6,6 +6,7 @@ export const TOPICS = [
   "reboots",
   "maintenance",
   "deploy",
+  "ingress",
   "services",
   "stacks",
   "builds",

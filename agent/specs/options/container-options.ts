@@ -48,6 +48,7 @@ import {
   integer,
   word,
 } from "./option-kinds.ts";
+import { isRouteLabel, ROUTE_LABELS } from "../../../core/ingress/labels.ts";
 
 export const OPTION_LABEL_PREFIX = "shoal.";
 
@@ -529,8 +530,10 @@ const SERVICE_LABELS: readonly string[] = [
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,
   ...BACKUP_LABELS,
+  ...Object.values(ROUTE_LABELS),
 ];
-const isServiceLabel = (label: string) => SERVICE_LABELS.includes(label) || isBalancingLabel(label);
+const isServiceLabel = (label: string) =>
+  SERVICE_LABELS.includes(label) || isBalancingLabel(label) || isRouteLabel(label);
 
 type OptionName = keyof ContainerOptions;
 // Object.entries() types the keys as string, but the table has only these keys.
@@ -706,7 +709,7 @@ function optionOf(label: string, text: string): { name: OptionName; suffix: stri
   if (isServiceLabel(label)) {
     rejectOption(
       `label ${label}`,
-      "this must be a service label, not a container label: use --label",
+      "this must be a service label, not a container label: use --label, or deploy.labels in a Compose file",
       text,
     );
   }

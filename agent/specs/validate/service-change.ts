@@ -15,6 +15,7 @@ import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../sealing/va
 import { controlError } from "../request/problem.ts";
 import { canonicalRegistryAuth } from "../request/registry-auth.ts";
 import { validateRollback } from "./validate.ts";
+import { rejectProxyChange } from "./routes.ts";
 
 /** Returns the action that creates a service. */
 export function createServiceAction(
@@ -29,6 +30,7 @@ export function createServiceAction(
 }
 
 export function rejectImmutableChanges(current: ServiceSpec, next: ServiceSpec): void {
+  rejectProxyChange(current);
   if (current.Name !== next.Name) {
     throw controlError("not-implemented", "renaming services is not supported");
   }
@@ -111,6 +113,7 @@ export function rollbackAction(
   service: Service,
   options: { version: number; nowMs: UnixMs },
 ): ServiceUpdate {
+  rejectProxyChange(service.spec);
   const { previousSpec } = service;
   if (!previousSpec) {
     throw controlError(

@@ -9,6 +9,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { attachmentWarnings } from "./network-warnings.ts";
 import { volumeWarnings } from "./volume-warnings.ts";
 import type { ParsedServiceSpec } from "../request/spec-schema.ts";
+import { routeWarning } from "./routes.ts";
 
 /** Namespaced sysctls, which a container can set. Source: runc libcontainer/configs/validate. */
 const NAMESPACED_SYSCTL =
@@ -26,6 +27,7 @@ export function specWarnings(view: ClusterView, spec: ServiceSpec): string[] {
   const warnings = [
     restartWarning(spec),
     maxUnavailableWarning(spec),
+    routeWarning(view, spec),
     cpuWarning(view, Resources?.Limits?.NanoCPUs),
     container.Healthcheck?.StartInterval
       ? startIntervalWarning(view, container.Healthcheck.StartPeriod)

@@ -46,6 +46,7 @@ import { controlError } from "../request/problem.ts";
 import { type ParsedServiceSpec, PROPAGATIONS } from "../request/spec-schema.ts";
 import { sizeProblem, startProblem } from "./startable.ts";
 import { validateClusterImage } from "./cluster-image.ts";
+import { validateRoutes } from "./routes.ts";
 
 const NAME_PATTERN = /^[a-zA-Z0-9](?:[-_]*[A-Za-z0-9]+)*$/;
 const NAME_LENGTH_MAX = 63;
@@ -228,6 +229,7 @@ export function validateServiceSpec(view: ClusterView, spec: ServiceSpec, servic
   validateReferences(view, spec.TaskTemplate.ContainerSpec);
   checkFixedAddresses(view, spec, service?.id);
   validatePortsFree(view, spec, service?.id);
+  validateRoutes(view, spec, service);
 }
 
 function validateTaskSpec(template: TaskSpec): void {
@@ -438,6 +440,7 @@ export function validateRollback(view: ClusterView, service: Service, to: Servic
   const loss = rollbackProblem(service, to);
   if (loss !== undefined) throw new ClusterError("failed-precondition", loss);
   checkFixedAddresses(view, to, service.id);
+  validateRoutes(view, to, service);
 }
 
 function validateCount({ Replicated, ReplicatedJob }: ServiceSpec["Mode"]): void {

@@ -1,0 +1,108 @@
+/** Validates a service's HTTP routes, and protects the service that runs the ingress proxy. */
+import { ClusterError } from "../../../core/errors.ts";
+import {
+  declaredRoutes,
+  hasRouteLabels,
+  ROUTE_LABELS,
+  routeName,
+} from "../../../core/ingress/labels.ts";
+import { createRouteTable, ownerOf } from "../../../core/ingress/ownership.ts";
+import { PROXY_LABEL } from "../../../core/objects/ingress.ts";
+import { isOverlay } from "../../../core/objects/network.ts";
+import type { Service, ServiceSpec } from "../../../core/objects/service.ts";
+import { INGRESS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
+import { controlError } from "../request/problem.ts";
+
+function refuseIf(problem: string | undefined): void {
+  if (problem !== undefined) throw controlError("invalid-argument", problem);
+}
+
+/**
+ * Checks the labels, and that no other stack holds their hostnames. Conflicts within the stack are checked separately,
+ * because one deployment may move a route between services.
+ */
+export function validateRoutes(view: ClusterView, spec: ServiceSpec, before?: Service): void {
+  if (!hasRouteLabels(spec.Labels)) return;
+  refuseIf(declaredRoutes(spec).problems[0]);
+  requireLevel(view, INGRESS_LEVEL, `label ${ROUTE_LABELS.host}`);
+  refuseIf(networkProblem(view, spec));
+  const others = view.services().filter((other) => ownerOf(other.spec) !== ownerOf(spec));
+  refuseIf(newConflict(others, spec, before));
+}
+
+/** Checks that no other service of the same stack holds one of the routes. */
+export function validateRoutesInStack(
+  view: ClusterView,
+  spec: ServiceSpec,
+  before?: Service,
+): void {
+  if (!hasRouteLabels(spec.Labels)) return;
+  const others = view.services().filter((other) => ownerOf(other.spec) === ownerOf(spec));
+  refuseIf(newConflict(others, spec, before));
+}
+
+/** Checks that no two services of a planned stack declare the same route. */
+export function validateStackRoutes(view: ClusterView, stack: string): void {
+  const table = createRouteTable();
+  for (const { spec } of view.services()) {
+    if (ownerOf(spec) !== stack) continue;
+    for (const route of declaredRoutes(spec).routes) {
+      const conflict = table.conflict(spec, route);
+      if (conflict) throw new ClusterError("invalid-argument", `service ${spec.Name}: ${conflict}`);
+      table.add(spec, route);
+    }
+  }
+}
+
+/** Routes that the service already declares are accepted, so that a service that waits for one can still be scaled. */
+function newConflict(
+  others: readonly Service[],
+  spec: ServiceSpec,
+  before: Service | undefined,
+): string | undefined {
+  const isSameOwner = before !== undefined && ownerOf(before.spec) === ownerOf(spec);
+  const known = new Set(isSameOwner ? declaredRoutes(before.spec).routes.map(routeName) : []);
+  const added = declaredRoutes(spec).routes.filter((route) => !known.has(routeName(route)));
+  if (added.length === 0) return undefined;
+  const table = createRouteTable();
+  for (const other of others) {
+    if (other.id === before?.id) continue;
+    for (const route of other.routing?.routes ?? []) table.add(other.spec, route);
+  }
+  return added.map((route) => table.conflict(spec, route)).find((text) => text !== undefined);
+}
+
+function networkProblem(view: ClusterView, { TaskTemplate }: ServiceSpec): string | undefined {
+  const subject = `label ${ROUTE_LABELS.host}`;
+  if (TaskTemplate.PluginSpec) return `${subject}: a plugin service cannot have routes`;
+  const networks = (TaskTemplate.Networks ?? []).flatMap(
+    ({ Target }) => view.network(Target) ?? [],
+  );
+  const exclusive =
+    TaskTemplate.ContainerSpec.EngineOptions?.NetworkMode ??
+    networks.find(({ predefined, spec }) => predefined && spec.Driver !== "bridge")?.spec.Name;
+  if (exclusive !== undefined) {
+    return `${subject}: the proxy cannot reach tasks on network "${exclusive}": use an overlay network`;
+  }
+  const isReachable =
+    networks.some((network) => isOverlay(network) && !network.spec.Internal) ||
+    view.networks().some(({ spec }) => spec.Ingress);
+  return isReachable
+    ? undefined
+    : `${subject}: the cluster has no ingress network: attach the service to an overlay network that is not internal`;
+}
+
+export function routeWarning(view: ClusterView, spec: ServiceSpec): string | undefined {
+  if (view.cluster()?.ingress || !hasRouteLabels(spec.Labels)) return undefined;
+  return `label ${ROUTE_LABELS.host} has no effect until an admin runs "shoal ingress enable"`;
+}
+
+/** @throws {ClusterError} if the service runs the ingress proxy, whose spec follows from the ingress settings. */
+export function rejectProxyChange({ Name, Labels }: ServiceSpec): void {
+  if (Labels?.[PROXY_LABEL] === undefined) return;
+  throw new ClusterError(
+    "invalid-argument",
+    `Service ${Name} is managed by shoal: change or restart it with "shoal ingress enable", or remove it with "shoal ingress disable"`,
+  );
+}
