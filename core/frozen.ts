@@ -29,6 +29,8 @@ export const SEAL_CONTEXTS = {
   managerToken: "the managers' join token",
   registryAuth: "registry credentials",
   backupKeys: "backup repository keys",
+  acmeAccountKey: "ACME account key",
+  certificateKey: (certificateId: string) => `key of certificate ${certificateId}`,
   secret: (secretId: string) => `secret ${secretId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
 
@@ -37,6 +39,9 @@ export const SEAL_CONTEXTS = {
   snapshotChunk: (index: number, chunk: number) => `piece ${chunk} of snapshot ${index}`,
   stateRow: (table: string, id: string, version: number) => `${table} ${id} ${version}`,
   eventLog: "journal",
+
+  // The encryption context for a node's copy of an ingress certificate. It is encrypted with that node's own key.
+  proxyCertificate: (id: string) => `proxy certificate ${id}`,
 
   // Encryption contexts for the messages that hosts exchange to bootstrap a cluster from a shared secret.
   bootstrapRequest: "ask",

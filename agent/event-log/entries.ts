@@ -165,6 +165,7 @@ export function createEntryBuilder(
             noticeEntry(change.object));
     const { by } = change;
     if (change.table === "operation") return operationEntry(change);
+    if (change.table === "certificate") return certificateEntry(change);
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
     // Log only updates that changed the service's spec. All other updates are internal bookkeeping by the managers.
@@ -183,6 +184,18 @@ function operationEntry({
   const text = state === "running" ? `${title}: started` : `${title}: ${state}: ${message}`;
   const actor = kind === "create" && by !== undefined ? { by } : {};
   return { atMs, type: "operation", id, name: details.kind, text, stack, ...actor };
+}
+
+function certificateEntry({
+  kind,
+  object,
+  by,
+}: Extract<Change, { table: "certificate" }>): EventLogEntry | undefined {
+  const { id, name, event, stack = "", updatedAtMs } = object;
+  const text = kind === "remove" ? EVENT_TEXTS.removed : event;
+  const atMs = kind === "remove" ? Date.now() : updatedAtMs;
+  if (text === undefined) return undefined;
+  return { atMs, type: "certificate", id, name, text, stack, ...(by === undefined ? {} : { by }) };
 }
 
 /**

@@ -179,7 +179,7 @@ function addChanges(
 
 type EventfulChange = Exclude<
   Change,
-  { table: "task" | "cluster" | "attachment" | "volume" | "operation" | "image" }
+  { table: "task" | "cluster" | "attachment" | "volume" | "operation" | "image" | "certificate" }
 >;
 
 /**
@@ -187,7 +187,9 @@ type EventfulChange = Exclude<
  * stacks.
  */
 function hasEvents(change: Change): change is EventfulChange {
-  return !["task", "cluster", "attachment", "volume", "operation", "image"].includes(change.table);
+  return !["task", "cluster", "attachment", "volume", "operation", "image", "certificate"].includes(
+    change.table,
+  );
 }
 
 function describe(change: EventfulChange): TrackedObject {

@@ -12,6 +12,7 @@
  * followers and backups may still need them. A manager that was offline creates no secrets until it has fetched the new
  * key.
  */
+import { updateCertificate } from "../../core/certificates/update.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { SEAL_CONTEXTS } from "../../core/frozen.ts";
 import type { NodeId } from "../../core/ids.ts";
@@ -101,8 +102,14 @@ function* resealCandidates(
       const fields = resealSecretFields(vault, cluster);
       const meshKeys = resealMeshKeys(vault, cluster.meshKeys ?? []);
       const backup = cluster.backup && resealedBackup(vault, cluster.backup);
-      if (!fields && !meshKeys && !backup) return undefined;
-      const set = { ...fields, ...(meshKeys ? { meshKeys } : {}), ...(backup ? { backup } : {}) };
+      const acmeAccount = resealedKey(vault, SEAL_CONTEXTS.acmeAccountKey, cluster.acmeAccount);
+      if (!fields && !meshKeys && !backup && !acmeAccount) return undefined;
+      const set = {
+        ...fields,
+        ...(meshKeys ? { meshKeys } : {}),
+        ...(backup ? { backup } : {}),
+        ...(acmeAccount ? { acmeAccount } : {}),
+      };
       return { type: "update", table: "cluster", id, ifVersion: version, set };
     };
   }
@@ -111,6 +118,15 @@ function* resealCandidates(
     yield () => {
       const set = { spec: sealSecret(vault, id, openSecret(vault, id, spec)) };
       return { type: "update", table: "secret", id, ifVersion: version, set };
+    };
+  }
+  for (const certificate of view.certificates()) {
+    yield () => {
+      const context = SEAL_CONTEXTS.certificateKey(certificate.id);
+      const issued = resealedKey(vault, context, certificate.issued);
+      const order = resealedKey(vault, context, certificate.order);
+      if (!issued && !order) return undefined;
+      return updateCertificate(certificate, { ...(issued && { issued }), ...(order && { order }) });
     };
   }
   for (const { id, version, spec, previousSpec, lastConverged } of view.services()) {
@@ -134,6 +150,15 @@ function* resealCandidates(
       return next && { type: "update", table: "task", id, ifVersion: version, set: { spec: next } };
     };
   }
+}
+
+function resealedKey<T extends { sealedKey: string }>(
+  vault: Vault,
+  context: string,
+  owner: T | undefined,
+): T | undefined {
+  if (!owner || vault.isCurrent(owner.sealedKey)) return undefined;
+  return { ...owner, sealedKey: vault.seal(context, vault.open(context, owner.sealedKey)) };
 }
 
 function resealedBackup(vault: Vault, backup: ClusterBackup): ClusterBackup | undefined {

@@ -168,7 +168,9 @@ export function settingsItem(
       hostname: node.description?.Hostname ?? "",
       ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),
       ...(cluster.revocations ? { revocations: cluster.revocations.entries } : {}),
-      ...(cluster.ingress ? { ingress: nodeIngressSettings(cluster.ingress) } : {}),
+      ...(cluster.ingress
+        ? { ingress: nodeIngressSettings(cluster.ingress, cluster.acmeAccount) }
+        : {}),
     },
   };
 }
@@ -199,6 +201,7 @@ export function sharedKeysOf(
     case "volume":
     case "operation":
     case "image":
+    case "certificate":
       return [];
     default:
       return unreachable(change.table);

@@ -391,6 +391,7 @@ function touchedNodes(
       case "volume":
       case "operation":
       case "image":
+      case "certificate":
         break;
       default:
         unreachable(change);

@@ -1,7 +1,12 @@
 /** Selects the ingress settings that the leader sends to every node. */
+import type { AcmeAccount } from "../objects/certificate.ts";
 import type { IngressSettings, NodeIngressSettings } from "../objects/ingress.ts";
 
-export function nodeIngressSettings(settings: IngressSettings): NodeIngressSettings {
+export function nodeIngressSettings(
+  settings: IngressSettings,
+  account: AcmeAccount | undefined,
+): NodeIngressSettings {
   const { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog } = settings;
-  return { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog };
+  const acme = settings.acme && account ? { acmeThumbprint: account.thumbprint } : {};
+  return { httpPort, httpsPort, reloadGraceMs, oldWorkersMax, hasAccessLog, ...acme };
 }

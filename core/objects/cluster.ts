@@ -2,6 +2,7 @@ import type { UnixMs } from "../ids.ts";
 import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { LogDriver } from "./task.ts";
 import type { BackupTimer, ClusterBackup } from "./backup.ts";
+import type { AcmeAccount } from "./certificate.ts";
 import type { IngressSettings } from "./ingress.ts";
 import type { RevocationList } from "./revocation.ts";
 
@@ -101,6 +102,7 @@ export type Cluster = ObjectMeta & {
   backupTimer?: BackupTimer;
   revocations?: RevocationList;
   ingress?: IngressSettings;
+  acmeAccount?: AcmeAccount;
 };
 
 /**

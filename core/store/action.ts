@@ -5,6 +5,7 @@
 import type { ErrorCode } from "../errors.ts";
 import type { NodeId, RaftIndex, TaskId, UnixMs } from "../ids.ts";
 import type { Attachment } from "../objects/attachment.ts";
+import type { Certificate } from "../objects/certificate.ts";
 import type { Cluster } from "../objects/cluster.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -29,6 +30,7 @@ export type Tables = {
   volume: Volume;
   operation: Operation;
   image: ClusterImage;
+  certificate: Certificate;
 };
 export type TableName = keyof Tables;
 

@@ -70,6 +70,7 @@ const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
   volume: ["nodeId", "name", "hostname", "users"],
   operation: ["details", "title", "state", "message", "locks", "fenced"],
   image: ["tags", "repository", "isKept", "architecture", "config", "layers", "copies", "usedAtMs"],
+  certificate: ["source", "name", "names"],
 };
 const METADATA_FIELDS: ReadonlySet<string> = new Set([
   "id",

@@ -49,6 +49,7 @@ export function volumeNameClaim(name: string): string {
  * - `attached/<network>/<node>`
  * - `lock/…`, for a running operation, and `volume-name/<name>`, which is shared
  * - `image-tag/<stack>/<tag>`
+ * - `certificate/<source>/<name>`
  * - `vni/…`, `node-index/…` and `mesh-address/…`
  * - `ingress` and `cluster`, because there may be only one ingress network and one cluster object
  */
@@ -87,6 +88,8 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return { exclusive: [nameClaim(row.table, row.object.spec.Name)], shared: [] };
     case "volume":
       return { exclusive: [], shared: [volumeNameClaim(row.object.name)] };
+    case "certificate":
+      return { exclusive: [`certificate/${row.object.source}/${row.object.name}`], shared: [] };
     case "image": {
       const { stack = "", tags } = row.object;
       return { exclusive: tags.map((tag) => `image-tag/${stack}/${tag}`), shared: [] };

@@ -28,6 +28,7 @@ export const TABLE_NAMES = [
   "volume",
   "operation",
   "image",
+  "certificate",
 ] as const satisfies readonly TableName[];
 
 /** One object with the name of its table. */
@@ -149,6 +150,8 @@ export function createMemoryRows(): MemoryRows {
     operations: () => readList(table("operation").sorted),
     image: (id) => table("image").byId.get(id),
     images: () => readList(table("image").sorted),
+    certificate: (id) => table("certificate").byId.get(id),
+    certificates: () => readList(table("certificate").sorted),
 
     get: (name, id) => table(name).byId.get(id),
     put,
@@ -217,6 +220,7 @@ function emptyTables(): { [T in TableName]: Table<T> } {
     volume: empty<"volume">(),
     operation: empty<"operation">(),
     image: empty<"image">(),
+    certificate: empty<"certificate">(),
   };
 }
 

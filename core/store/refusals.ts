@@ -181,6 +181,8 @@ function claimRefusal(
           : `name conflicts with an existing object: ${first} ${name} already exists`;
       return { code: "name-conflict", message, details };
     }
+    case "certificate":
+      return { code: "name-conflict", message: `certificate ${second} already exists`, details };
     case "port": {
       const name = rows.service(holderId)?.spec.Name ?? holderId;
       const portKind = mode === "shared" ? "a host-published port" : "an ingress port";
@@ -267,6 +269,7 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
     case "volume":
     case "operation":
     case "image":
+    case "certificate":
       // A service can be removed while it still has tasks. The orchestrator then stops and removes them.
       return undefined;
     case "network":

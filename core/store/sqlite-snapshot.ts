@@ -91,6 +91,7 @@ export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body
     volume: view.volumes(),
     operation: view.operations(),
     image: view.images(),
+    certificate: view.certificates(),
   };
   for (const table of TABLE_NAMES) {
     for (const object of lists[table]) yield { table, body: JSON.stringify(object) };

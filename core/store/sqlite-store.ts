@@ -65,6 +65,7 @@ const SCHEMA = `
   CREATE TABLE IF NOT EXISTS volume (id TEXT PRIMARY KEY NOT NULL, name TEXT NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS operation (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS image (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE TABLE IF NOT EXISTS certificate (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE INDEX IF NOT EXISTS volume_name ON volume (name);
   CREATE INDEX IF NOT EXISTS network_name ON network (name);
   CREATE INDEX IF NOT EXISTS service_name ON service (name);
@@ -511,6 +512,7 @@ const COLUMNS: { [T in TableName]: readonly string[] } = {
   volume: ["id", "name", "version"],
   operation: ["id", "version"],
   image: ["id", "version"],
+  certificate: ["id", "version"],
 };
 
 /** Returns a row's values for the lookup columns, in the order of COLUMNS. */
@@ -522,6 +524,7 @@ function columnsOf(row: Row, encoding: RowEncoding): (string | number | null)[] 
     case "attachment":
     case "operation":
     case "image":
+    case "certificate":
       return [id, version];
     case "volume":
       return [id, encoding.nameOf(row.object.name), version];

@@ -85,6 +85,8 @@ export function createSqliteView(
     operations: prepareList("operation"),
     image: prepareGet("image", "id = ?"),
     images: prepareList("image"),
+    certificate: prepareGet("certificate", "id = ?"),
+    certificates: prepareList("certificate"),
   };
   return {
     at: (index) => ({

@@ -5,6 +5,7 @@
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Attachment } from "../objects/attachment.ts";
+import type { Certificate } from "../objects/certificate.ts";
 import type { Cluster } from "../objects/cluster.ts";
 import type { Network } from "../objects/network.ts";
 import type { NodeObject } from "../objects/node.ts";
@@ -53,6 +54,8 @@ export type ClusterView = {
   operations(): readonly Operation[];
   image(id: string): ClusterImage | undefined;
   images(): readonly ClusterImage[];
+  certificate(id: string): Certificate | undefined;
+  certificates(): readonly Certificate[];
 };
 
 /** The subset of the view that is needed to compute the status of a service's tasks. */

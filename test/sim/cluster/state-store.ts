@@ -140,6 +140,7 @@ function exportRows(rows: MemoryRows): Row[] {
     ...rows.volumes().map(row("volume")),
     ...rows.operations().map(row("operation")),
     ...rows.images().map(row("image")),
+    ...rows.certificates().map(row("certificate")),
   ];
 }
 

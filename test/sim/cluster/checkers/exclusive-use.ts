@@ -61,6 +61,7 @@ function claimsOf(change: Change): string[] {
     case "volume":
     case "operation":
     case "image":
+    case "certificate":
       return [];
     default:
       return unreachable(change);

@@ -1,0 +1,132 @@
+/** Explains which certificate a hostname has, or why it has none. */
+import { whyNotOrderable } from "../certificates/hostnames.ts";
+import { createOrderLimits } from "../certificates/limits.ts";
+import { isLiveProxyTask } from "../certificates/proxy-tasks.ts";
+import { createSelector } from "../certificates/select.ts";
+import type { UnixMs } from "../ids.ts";
+import {
+  type AcmeFailure,
+  type CertificateSource,
+  certificatesByName,
+} from "../objects/certificate.ts";
+import { PROXY_SERVICE_NAME } from "../objects/ingress.ts";
+import type { ClusterView } from "../store/view.ts";
+
+export type CertificateState = "valid" | "pending" | "failed" | "expired" | "none";
+
+export type CertificateStatus = {
+  state: CertificateState;
+  /** The expiry and the source of the certificate that the proxies present. Absent if there is none. */
+  expiresAtMs?: UnixMs;
+  source?: CertificateSource;
+  /** A sentence with the reason and the remedy. */
+  message: string;
+  /** True if the certificate is valid, but its renewal is failing or a user must replace it soon. */
+  needsAttention?: true;
+};
+
+type StatusView = Pick<
+  ClusterView,
+  "cluster" | "certificates" | "serviceByName" | "tasksByService"
+>;
+type Progress = { state: "pending" | "failed" | "none"; text: string };
+
+const EXPIRY_WARNING_MS = 14 * 86_400_000;
+const ADD = 'add one with "shoal ingress cert add"';
+
+/** Returns the status of one hostname. This reads all certificates, so use `readCertificateStatuses` for a list. */
+export function certificateStatusOf(
+  view: StatusView,
+  host: string,
+  nowMs: UnixMs,
+): CertificateStatus {
+  return readCertificateStatuses(view, nowMs)(host);
+}
+
+/** Reads the certificates once, and returns a lookup by hostname. `stack` is the stack that holds the hostname. */
+export function readCertificateStatuses(
+  view: StatusView,
+  nowMs: UnixMs,
+): (host: string, stack?: string) => CertificateStatus {
+  const certificates = view.certificates();
+  const records = certificatesByName(certificates, "acme");
+  const select = createSelector(certificates, nowMs);
+  const limits = createOrderLimits(certificates, nowMs);
+  const { ingress, acmeAccount } = view.cluster() ?? {};
+  const proxyTasks = view.tasksByService(view.serviceByName(PROXY_SERVICE_NAME)?.id ?? "");
+  const hasProxy = proxyTasks.some(
+    (task) => isLiveProxyTask(task) && task.status.state === "running",
+  );
+
+  const progressOf = (host: string, stack: string | undefined): Progress => {
+    if (!ingress) return { state: "none", text: 'ingress is disabled; run "shoal ingress enable"' };
+    if (!ingress.acme) {
+      const text = `automatic certificates are off; run "shoal ingress enable --acme-email ADDRESS", or ${ADD}`;
+      return { state: "none", text };
+    }
+    const reason = whyNotOrderable(host, ingress.acme.directoryUrl);
+    if (reason !== undefined) return { state: "none", text: `${reason}; ${ADD}` };
+    const record = records.get(host);
+    if (record?.failure) return { state: "failed", text: failureText(record.failure, host, nowMs) };
+    if (record?.order) return { state: "pending", text: "an order is in progress" };
+    if (acmeAccount?.failure)
+      return { state: "failed", text: failureText(acmeAccount.failure, host, nowMs) };
+    if (!hasProxy) {
+      const text = `the order waits for a running proxy; see "shoal why ${PROXY_SERVICE_NAME}"`;
+      return { state: "pending", text };
+    }
+    const obstacle = limits.obstacle(record, stack ?? record?.stack ?? "");
+    return { state: "pending", text: obstacle ?? "an order is about to begin" };
+  };
+
+  return (host, stack) => {
+    const progress = progressOf(host, stack);
+    const certificate = select(host);
+    if (!certificate)
+      return { state: progress.state, message: `No certificate for ${host}: ${progress.text}` };
+    const { source, issued } = certificate;
+    const known = { expiresAtMs: issued.notAfterMs, source };
+    const expiry = roughDuration(Math.abs(issued.notAfterMs - nowMs));
+    const replace = 'replace it with "shoal ingress cert add"';
+    if (issued.notAfterMs <= nowMs) {
+      const text = source === "user" && progress.state === "none" ? replace : progress.text;
+      return {
+        state: "expired",
+        ...known,
+        message: `The certificate for ${host} expired ${expiry} ago: ${text}`,
+      };
+    }
+    const message = `The certificate for ${host} expires in ${expiry}`;
+    const warn = (text: string) =>
+      ({ state: "valid", ...known, message: `${message}${text}`, needsAttention: true }) as const;
+    if (source === "user" && issued.notAfterMs - nowMs < EXPIRY_WARNING_MS)
+      return warn(`: ${replace}`);
+    if (source === "acme" && (certificate.failure || progress.state === "none"))
+      return warn(`, but is not being renewed: ${progress.text}`);
+    return { state: "valid", ...known, message };
+  };
+}
+
+function failureText(
+  { message, retryAtMs, retryAfterMs }: AcmeFailure,
+  host: string,
+  nowMs: UnixMs,
+): string {
+  const next = `${message}. The next attempt is ${retryAtMs > nowMs ? `in ${roughDuration(retryAtMs - nowMs)}` : "due"}`;
+  return (retryAfterMs ?? 0) <= nowMs
+    ? `${next}; to retry now, run "shoal ingress cert renew ${host}"`
+    : `${next}, because the CA has asked shoal to wait`;
+}
+
+const UNITS = [
+  ["day", 86_400_000],
+  ["hour", 3_600_000],
+  ["minute", 60_000],
+] as const;
+
+/** Formats a duration in one unit, such as `89 days` or `90 seconds`. */
+export function roughDuration(ms: number): string {
+  const [unit, unitMs] = UNITS.find(([, size]) => ms >= 2 * size) ?? ["second", 1_000];
+  const count = Math.max(1, Math.floor(ms / unitMs));
+  return `${count} ${unit}${count === 1 ? "" : "s"}`;
+}

@@ -1,0 +1,79 @@
+/** The TLS certificates of the HTTP ingress (agent/certificates/DESIGN.md). */
+import type { UnixMs } from "../ids.ts";
+import type { ObjectMeta } from "./object-meta.ts";
+
+export type CertificateSource = "acme" | "user";
+
+export type IssuedCertificate = {
+  /** The leaf certificate, followed by its intermediates. */
+  chainPem: string;
+  /** The private key, encrypted with the cluster's data key. */
+  sealedKey: string;
+  /** The hexadecimal SHA-256 digest of `chainPem`. */
+  digest: string;
+  issuer: string;
+  notBeforeMs: UnixMs;
+  notAfterMs: UnixMs;
+  storedAtMs: UnixMs;
+  /** The ACME directory that issued the certificate. */
+  directoryUrl?: string;
+};
+
+/** An ACME order in progress. It is stored with its key, so that another leader can complete it. */
+export type AcmeOrder = { url: string; directoryUrl: string; sealedKey: string };
+
+export type AcmeFailure = {
+  /** The reason, and the remedy if there is one. */
+  message: string;
+  /** The number of consecutive failures. */
+  count: number;
+  retryAtMs: UnixMs;
+  /** The end of the CA's `Retry-After`, which an admin cannot shorten. */
+  retryAfterMs?: UnixMs;
+  directoryUrl: string;
+  /** Identifies the ACME settings that were in use. Other settings are tried without waiting for `retryAtMs`. */
+  settingsDigest: string;
+};
+
+/** Use `updateCertificate` (../certificates/update.ts) to change this object. */
+export type Certificate = ObjectMeta & {
+  source: CertificateSource;
+  /** The hostname of an ACME certificate, or the name under which an admin added the certificate. */
+  name: string;
+  /** The hostnames that the certificate covers, which may start with `*.`. */
+  names: string[];
+  /** Absent until the first order has succeeded. */
+  issued?: IssuedCertificate;
+  /** The stack that held the hostname at the last order. */
+  stack?: string;
+  order?: AcmeOrder;
+  /** When the recent orders began. Rate limits are computed from these times, so they hold across leader changes. */
+  orderedAtMs?: UnixMs[];
+  failure?: AcmeFailure;
+  isRenewalRequested?: true;
+  /** Since when no route has needed this ACME certificate. */
+  unusedSinceMs?: UnixMs;
+  /** The event log's text for the change that produced this version. */
+  event?: string;
+};
+
+/** The cluster's ACME account. The key is used with every directory, so the proxies' thumbprint never changes. */
+export type AcmeAccount = {
+  sealedKey: string;
+  thumbprint: string;
+  registration?: { url: string; settingsDigest: string };
+  /** A failure that pauses all orders, such as an unreachable CA. */
+  failure?: AcmeFailure;
+};
+
+/** Indexes the certificates of one source by name. A name is unique within its source. */
+export function certificatesByName(
+  certificates: Iterable<Certificate>,
+  source: CertificateSource,
+): Map<string, Certificate> {
+  const byName = new Map<string, Certificate>();
+  for (const certificate of certificates) {
+    if (certificate.source === source) byName.set(certificate.name, certificate);
+  }
+  return byName;
+}
