@@ -22,6 +22,9 @@
 # To upgrade, run the installer again. It replaces the binary and restarts the agent; containers keep running and
 # traffic keeps flowing. If the agent fails to start or exits within 10 s, the installer restores the previous binary
 # and units. The script needs only a POSIX shell.
+#
+# On a host with the Debian package, the script checks the host and starts the package's agent. It does not replace
+# or remove the package's files.
 set -eu
 # These variables would change how the Bun runtime in the binary behaves.
 unset BUN_BE_BUN BUN_OPTIONS
@@ -46,6 +49,8 @@ while [ $# -gt 0 ]; do
     --sha256) need_value "$@"; sha256=$2; shift ;;
     --root) need_value "$@"; root=${2%/}; shift ;;
     --check) action=check ;;
+    # For the Debian package; see scripts/release/DESIGN.md.
+    --package-units | --package-configure | --package-remove) action=${1#--} ;;
     --uninstall) action=uninstall ;;
     --default-socket) default_socket=cluster ;;
     --no-default-socket) default_socket=engine ;;
@@ -60,10 +65,18 @@ while [ $# -gt 0 ]; do
 done
 
 # Installed files and the agent's directories.
-program=/usr/local/bin/shoal
-unit=/etc/systemd/system/shoal.service
+local_program=/usr/local/bin/shoal
+local_unit=/etc/systemd/system/shoal.service
+local_socket_unit=/etc/systemd/system/shoal-socket.service
+package_script=/usr/share/shoal/install.sh
+if [ -e "$root$package_script" ]; then
+  packaged=1 program=/usr/bin/shoal
+  unit=/usr/lib/systemd/system/shoal.service socket_unit=/usr/lib/systemd/system/shoal-socket.service
+else
+  packaged=0 program=$local_program
+  unit=$local_unit socket_unit=$local_socket_unit
+fi
 enabled=/etc/systemd/system/multi-user.target.wants/shoal.service
-socket_unit=/etc/systemd/system/shoal-socket.service
 socket_enabled=/etc/systemd/system/multi-user.target.wants/shoal-socket.service
 # The binary writes these units itself.
 own_unit_dir=/usr/local/lib/systemd/system
@@ -75,13 +88,19 @@ state=/var/lib/shoal
 sockets=/run/shoal
 # Only the user writes to these directories: agent.env, certificates, secrets and unit overrides.
 settings=/etc/shoal
-changes=$unit.d
+changes=$local_unit.d
 # By default, systemd-networkd deletes other programs' routing rules whenever it restarts.
 networkd=/usr/lib/systemd/systemd-networkd
 networkd_settings=/etc/systemd/networkd.conf.d/shoal.conf
+bash_completion=/usr/local/share/bash-completion/completions/shoal
+zsh_completion=/usr/local/share/zsh/site-functions/_shoal
+fish_completion=/usr/local/share/fish/vendor_completions.d/shoal.fish
+man_page=/usr/local/share/man/man1/shoal.1
 
 has() { PATH="$PATH:/usr/sbin:/sbin" command -v "$1" >/dev/null 2>&1; }
 runs_systemd() { [ -z "$root" ] && [ -d /run/systemd/system ] && has systemctl; }
+# True if this script installed shoal here. The package leaves only a symbolic link at this path.
+has_local_installation() { [ -f "$root$local_program" ] && [ ! -L "$root$local_program" ]; }
 
 # ---- host requirements ----------------------------------------------------------------------------
 problems=0
@@ -287,6 +306,7 @@ find_binary() {
     for candidate in "$here/shoal" "$here/../dist/shoal"; do
       if [ -f "$candidate" ]; then binary=$candidate; break; fi
     done
+    if [ -z "$binary" ] && [ $packaged = 1 ]; then binary=$root$program; fi
     [ -n "$binary" ] || fail "no binary found: pass --binary FILE or --url URL, or run bun scripts/build.ts"
   fi
   [ -f "$binary" ] || fail "$binary not found"
@@ -297,9 +317,10 @@ find_binary() {
 }
 
 write_unit() { # file
-  cat > "$1" <<'UNIT'
+  cat > "$1" <<UNIT
 [Unit]
 Description=Shoal cluster agent
+Documentation=man:shoal(1)
 After=network-online.target docker.service
 Wants=network-online.target docker.service
 # Never stop restarting the agent. Containers keep running while it is down.
@@ -309,7 +330,7 @@ StartLimitIntervalSec=0
 Type=notify
 # Optional settings, such as SHOAL_MESH_BACKEND=iptables. See "shoal help configuration".
 EnvironmentFile=-/etc/shoal/agent.env
-ExecStart=/usr/local/bin/shoal agent
+ExecStart=$program agent
 Restart=always
 RestartSec=1
 TimeoutStartSec=120
@@ -339,9 +360,10 @@ UNIT
 
 # ---- the default Docker socket --------------------------------------------------------------------
 write_socket_unit() { # file
-  cat > "$1" <<'UNIT'
+  cat > "$1" <<UNIT
 [Unit]
 Description=Shoal cluster API on the default Docker socket
+Documentation=man:shoal(1)
 # Start before Docker, so that containers started at boot mount the cluster's socket.
 After=docker.socket
 Before=docker.service
@@ -349,8 +371,8 @@ Before=docker.service
 [Service]
 Type=oneshot
 RemainAfterExit=yes
-ExecStart=/usr/local/bin/shoal host-socket
-ExecStop=/usr/local/bin/shoal host-socket --release
+ExecStart=$program host-socket
+ExecStop=$program host-socket --release
 # This works even if the binary is broken: the socket's helper process sees the removal and restores docker.sock.
 ExecStopPost=/bin/rm -f /run/shoal/host.sock
 KillMode=process
@@ -364,16 +386,20 @@ UNIT
 }
 
 settle_default_socket() {
-  if [ $default_socket = as_it_is ] && [ -e "$root$socket_unit" ]; then default_socket=cluster; fi
+  # The package always contains the unit, so there the setting is whether the unit is enabled.
+  if [ $packaged = 1 ]; then setting=$socket_enabled; else setting=$socket_unit; fi
+  if [ $default_socket = as_it_is ] && [ -e "$root$setting" ]; then default_socket=cluster; fi
   case $default_socket in
     engine) release_default_socket; return 0 ;;
     as_it_is) return 0 ;;
   esac
-  write_socket_unit "$root$socket_unit.new"
-  mv -f "$root$socket_unit.new" "$root$socket_unit"
-  echo "  $root$socket_unit"
+  if [ $packaged = 0 ]; then
+    write_socket_unit "$root$socket_unit.new"
+    mv -f "$root$socket_unit.new" "$root$socket_unit"
+    echo "  $root$socket_unit"
+  fi
   if [ -n "$root" ]; then
-    [ $start = 0 ] || { mkdir -p "$root${socket_enabled%/*}"; ln -sf "$socket_unit" "$root$socket_enabled"; }
+    [ $start = 0 ] || link_unit $socket_unit $socket_enabled
   elif runs_systemd; then
     systemctl daemon-reload
     if [ $start = 0 ]; then
@@ -395,34 +421,44 @@ release_default_socket() {
     if [ -S $engine_socket ] && [ -x $program ]; then $program host-socket --release || true; fi
     rm -f $sockets/host.sock
   fi
-  rm -f "$root$socket_unit" "$root$socket_unit.new" "$root$socket_enabled"
+  rm -f "$root$local_socket_unit" "$root$local_socket_unit.new" "$root$socket_enabled"
 }
 
 # ---- install --------------------------------------------------------------------------------------
-install_all() {
+begin_installation() {
   work=$(mktemp -d)
   can_roll_back=0
   trap 'if [ $can_roll_back = 1 ]; then roll_back; fi; rm -rf "$work"' EXIT
   trap 'exit 1' HUP INT PIPE TERM
+}
+
+install_all() {
+  begin_installation
   find_binary
   if [ -z "$root" ]; then
     check_host
     [ $problems = 0 ] || fail "missing requirements: $problems (listed above); nothing was installed"
   fi
   stage_binary
-  if runs_systemd && [ $start = 1 ]; then save_installation; fi
-  install_files
-  if [ -n "$root" ]; then
-    [ $start = 0 ] || enable_below_root
-    settle_default_socket
-    return 0
+  if runs_systemd && [ $start = 1 ]; then
+    rm -f $program.previous
+    if [ $packaged = 0 ] && [ -e $program ]; then ln $program $program.previous; fi
+    save_installation
   fi
-  start_agent
+  install_files
+  if [ -z "$root" ]; then start_agent
+  elif [ $start = 1 ]; then link_unit $unit $enabled; fi
+  if [ $packaged = 1 ]; then adopt_local_binary; else install_documentation; fi
   settle_default_socket
+  [ -n "$root" ] || show_next_steps
+}
+
+show_next_steps() {
   if [ $default_socket != cluster ]; then
     echo "To point the docker CLI at shoal, run:"
     echo "  export DOCKER_HOST=unix:///run/shoal/docker.sock"
   fi
+  [ ! -e $state/node.json ] || return 0
   echo "Create a cluster with \"docker swarm init$init_flags\", or join one with \"docker swarm join\"."
 }
 
@@ -432,21 +468,24 @@ stage_binary() {
   new=$root$program.new
   cp "$binary" "$new"
   chmod 755 "$new"
-  [ -z "$root" ] || return 0
+  if [ -n "$root" ] && [ $packaged = 0 ]; then return 0; fi
   status=0
   version=$("$new" --version) || status=$?
-  [ $status = 0 ] || rm -f "$new"
+  if [ $status != 0 ] || [ $packaged = 1 ]; then rm -f "$new"; fi
   case $status in
-    0) echo "Installing shoal $version" ;;
+    0) if [ $packaged = 1 ]; then require_package_version; else echo "Installing shoal $version"; fi ;;
     132) fail "$binary uses an instruction that this CPU lacks; $cpu_hint. Nothing was installed" ;;
     *) fail "$binary does not run on this $(uname -m) host (exit code $status); nothing was installed" ;;
   esac
 }
 
 install_files() {
-  mv -f "$new" "$root$program"
-  write_unit "$root$unit.new"
-  mv -f "$root$unit.new" "$root$unit"
+  if [ $packaged = 1 ]; then adopt_local_units
+  else
+    mv -f "$new" "$root$program"
+    write_unit "$root$unit.new"
+    mv -f "$root$unit.new" "$root$unit"
+  fi
   if [ -e "$root$networkd" ]; then
     mkdir -p "$root${networkd_settings%/*}"
     printf '[Network]\nManageForeignRoutingPolicyRules=no\n' > "$root$networkd_settings"
@@ -459,6 +498,28 @@ install_files() {
   write_own_units
   echo "  $root$state"
   if [ -e "$root$settings/agent.env" ]; then echo "  $root$settings/agent.env (existing settings, kept)"; fi
+}
+
+# A release archive has these files next to the binary. The binary can also print its completions.
+install_documentation() {
+  remove_documentation
+  from=$(dirname "$binary")
+  for pair in bash:$bash_completion zsh:$zsh_completion fish:$fish_completion; do
+    shell=${pair%%:*}
+    if [ -f "$from/completions/shoal.$shell" ]; then cp "$from/completions/shoal.$shell" "$work/completion"
+    else "$root$program" completion "$shell" >"$work/completion" 2>/dev/null </dev/null || continue; fi
+    if grep -q __complete "$work/completion"; then install_document "$work/completion" "${pair#*:}"; fi
+  done
+  if [ -f "$from/man/shoal.1" ]; then install_document "$from/man/shoal.1" $man_page; fi
+}
+
+install_document() { # source, destination
+  if install -D -m 644 "$1" "$root$2"; then echo "  $root$2"
+  else echo "install: failed to write $root$2; shoal works without it" >&2; fi
+}
+
+remove_documentation() {
+  rm -f "$root$bash_completion" "$root$zsh_completion" "$root$fish_completion" "$root$man_page"
 }
 
 # The agent also writes these units when it starts. That covers an image for another architecture.
@@ -481,9 +542,9 @@ remove_own_units() {
 is_on_standby() { [ $sockets/docker.sock -ef $sockets/standby.sock ]; }
 
 # Does the work of "systemctl enable", which is not available while building an image.
-enable_below_root() {
-  mkdir -p "$root${enabled%/*}"
-  ln -sf "$unit" "$root$enabled"
+link_unit() { # unit, link
+  mkdir -p "$root${2%/*}"
+  ln -sf "$1" "$root$2"
 }
 
 start_agent() {
@@ -497,9 +558,13 @@ start_agent() {
     return 0
   fi
   systemctl enable --quiet shoal
+  restart_agent
+}
+
+restart_agent() {
   started_at=$(date +%s)
   systemctl restart shoal 2>/dev/null || fail_with_log "the agent failed to start"
-  if [ -e $program.previous ]; then
+  if [ -e $program.previous ] || { [ $packaged = 1 ] && has_local_installation; }; then
     echo "Checking that the agent keeps running for 10 s"
     pid=$(agent_pid)
     for _ in 1 2 3 4 5 6 7 8 9 10; do
@@ -521,11 +586,10 @@ fail_with_log() {
 }
 
 # ---- rollback -------------------------------------------------------------------------------------
-saved_files="$unit $enabled $networkd_settings $own_units"
+saved_files="$local_unit $enabled $local_socket_unit $socket_enabled $networkd_settings $own_units"
 
+# The caller keeps the old binary as $program.previous.
 save_installation() {
-  rm -f $program.previous
-  if [ -e $program ]; then ln $program $program.previous; fi
   for file in $saved_files; do
     [ -e "$file" ] || continue
     mkdir -p "$work${file%/*}"
@@ -550,7 +614,8 @@ roll_back() {
   done
   outcome="restored the previous binary and units"
   if [ -e $program.previous ]; then mv -f $program.previous $program
-  else rm -f $program; outcome="removed the new binary and units"; fi
+  elif [ $packaged = 0 ]; then rm -f $program; outcome="removed the new binary and units"
+  elif ! has_local_installation; then outcome="the package stays installed; to try again, run $package_script"; fi
   rm -f $program.new $program.previous
   systemctl daemon-reload
   systemctl reset-failed shoal 2>/dev/null
@@ -564,6 +629,7 @@ roll_back() {
 
 # ---- uninstall ------------------------------------------------------------------------------------
 uninstall_all() {
+  [ $packaged = 0 ] || fail "shoal is installed as a Debian package; nothing was changed. Run: apt purge shoal"
   [ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "run as root"
   if [ $force = 0 ]; then refuse_in_cluster; fi
   if [ -z "$root" ]; then
@@ -571,14 +637,9 @@ uninstall_all() {
     release_default_socket
     clean_host
   fi
-  remove_own_units
-  # "shoal upgrade" stores binaries with a suffix of twelve hex digits.
-  four='[0-9a-f][0-9a-f][0-9a-f][0-9a-f]'
-  # shellcheck disable=SC2086 # $four is a glob.
-  rm -f "$root$program".$four$four$four "$root$program".$four$four$four.part
-  rm -f "$root$program" "$root$program.new" "$root$program.previous" "$root$unit" "$root$unit.new" "$root$enabled"
-  rm -f "$root$socket_unit" "$root$socket_enabled" "$root$networkd_settings"
-  rmdir "$root${networkd_settings%/*}" 2>/dev/null || true
+  remove_generated_files
+  remove_documentation
+  rm -f "$root$program" "$root$unit" "$root$unit.new" "$root$socket_unit"
   rm -rf "$root$state"
   if [ -z "$root" ]; then
     rm -rf "$sockets"
@@ -586,6 +647,20 @@ uninstall_all() {
   fi
   remove_settings
   echo "Uninstalled shoal${root:+ from $root}."
+}
+
+remove_generated_files() {
+  remove_own_units
+  remove_spare_binaries $program
+  rm -f "$root$enabled" "$root$socket_enabled" "$root$networkd_settings"
+  rmdir "$root${networkd_settings%/*}" 2>/dev/null || true
+}
+
+remove_spare_binaries() { # binary
+  # "shoal upgrade" stores binaries with a suffix of twelve hex digits.
+  four='[0-9a-f][0-9a-f][0-9a-f][0-9a-f]'
+  # shellcheck disable=SC2086 # $four is a glob.
+  rm -f "$root$1".$four$four$four "$root$1".$four$four$four.part "$root$1.new" "$root$1.previous"
 }
 
 agent_answers() { ! is_on_standby && docker -H "unix://$sockets/docker.sock" version >/dev/null 2>&1; }
@@ -661,7 +736,94 @@ remove_settings() {
   done
 }
 
+# ---- the Debian package ---------------------------------------------------------------------------
+require_package_version() {
+  installed=$("$root$program" --version) || fail "$program does not run; repair it with: apt reinstall shoal"
+  [ "$version" = "$installed" ] || fail "shoal $installed is installed as a Debian package, but $binary is version \
+$version; nothing was changed. Install that version's package, or run \"shoal upgrade\" on a manager"
+  echo "Using shoal $installed from the Debian package"
+}
+
+# The units of an installation by this script would override those of the package.
+adopt_local_units() {
+  has_local_installation || return 0
+  echo "Replacing the installation in ${local_program%/*} with the package"
+  rm -f "$root$local_unit" "$root$local_socket_unit"
+  if [ -L "$root$enabled" ]; then link_unit $unit $enabled; fi
+  if [ -L "$root$socket_enabled" ]; then link_unit $socket_unit $socket_enabled; fi
+}
+
+# Runs after the package's agent has proved healthy. The link is for cron jobs and drop-ins that name the old path.
+adopt_local_binary() {
+  has_local_installation || return 0
+  remove_spare_binaries $local_program
+  ln -s $program "$root$local_program.new"
+  mv -f "$root$local_program.new" "$root$local_program"
+  remove_documentation
+}
+
+# Images and some administrators forbid packages to start services; see invoke-rc.d(8).
+may_start() {
+  runs_systemd || return 1
+  [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d shoal start || [ $? != 101 ]
+}
+
+# The package's postinst. An upgrade restarts a running agent, and does not start or enable a stopped one.
+configure_package() {
+  begin_installation
+  if [ -e $program.previous ] || has_local_installation; then
+    # "activating" is an agent that keeps crashing, which the new version may fix.
+    case $(if may_start; then systemctl is-active shoal; fi) in active | activating) save_installation ;; esac
+    install_files >/dev/null
+    if runs_systemd; then systemctl daemon-reload; fi
+    if [ $can_roll_back = 1 ]; then restart_agent; fi
+    rm -f $program.previous
+    adopt_local_binary
+    return 0
+  fi
+  install_files >/dev/null
+  if runs_systemd; then systemctl daemon-reload; fi
+  if ! may_start; then link_unit $unit $enabled; return 0; fi
+  check_host
+  if [ $problems != 0 ]; then
+    echo "The agent was not started. Meet the missing requirements (listed above), then run: $package_script"
+    return 0
+  fi
+  save_installation
+  start_agent
+  if [ -e $socket_enabled ]; then default_socket=cluster; fi
+  show_next_steps
+}
+
+# The package's prerm. It neither leaves the cluster nor deletes the node's state, because apt may remove the package
+# as a side effect, for example while Docker is replaced.
+remove_package() {
+  # After a failed takeover, the agent and its units still belong to the installation by this script.
+  if has_local_installation; then return 0; fi
+  if runs_systemd; then
+    systemctl disable --now --quiet shoal 2>/dev/null || true
+    systemctl reset-failed shoal 2>/dev/null || true
+  fi
+  release_default_socket
+  remove_generated_files
+  rm -f $local_program
+  if [ -e $state/node.json ]; then
+    echo "This host is still in a cluster. Its containers keep running, and its state stays in $state."
+    echo "To resume, or to leave with \"docker swarm leave\", install the package again."
+  elif runs_systemd; then
+    $program wipe --socket $sockets/docker.sock || true
+    rm -rf $sockets
+  fi
+}
+
 case $action in
+  package-units)
+    mkdir -p "$root${unit%/*}"
+    write_unit "$root$unit"
+    write_socket_unit "$root$socket_unit"
+    ;;
+  package-configure) configure_package ;;
+  package-remove) remove_package ;;
   check)
     check_host
     if [ $problems -gt 0 ]; then echo "Missing requirements: $problems"; exit 1; fi

@@ -15,6 +15,7 @@ import { VERSION } from "../agent/host/version.ts";
 import { reasonOf } from "../core/errors.ts";
 import { build } from "./build.ts";
 import { packArchive } from "./release/archive.ts";
+import { packDeb } from "./release/deb.ts";
 import { ROOT } from "./release/lock-file.ts";
 import { executableName, type Platform } from "./release/platforms.ts";
 import type { Packaging } from "./release/staging.ts";
@@ -28,6 +29,8 @@ type Artifact = {
 const ARTIFACTS: readonly Artifact[] = [
   { name: "linux-amd64", platform: "linux-amd64", pack: packArchive },
   { name: "linux-arm64", platform: "linux-arm64", pack: packArchive },
+  { name: "deb-amd64", platform: "linux-amd64", pack: packDeb },
+  { name: "deb-arm64", platform: "linux-arm64", pack: packDeb },
   { name: "darwin-amd64", platform: "darwin-amd64", pack: packArchive },
   { name: "darwin-arm64", platform: "darwin-arm64", pack: packArchive },
   { name: "windows-amd64", platform: "windows-amd64", pack: packArchive },
@@ -88,7 +91,7 @@ function selectArtifacts(only: readonly string[] | undefined): readonly Artifact
 async function releaseDate(): Promise<Date> {
   const commitTime = await $`git -C ${ROOT} log -1 --format=%ct`.nothrow().text();
   const seconds = process.env["SOURCE_DATE_EPOCH"] ?? commitTime.trim();
-  if (seconds === "") return new Date();
+  if (seconds === "") return new Date(new Date().setMilliseconds(0));
   if (!/^\d{1,10}$/.test(seconds))
     throw new Error(`SOURCE_DATE_EPOCH must be a Unix time in seconds, not "${seconds}"`);
   return new Date(Number(seconds) * 1000);

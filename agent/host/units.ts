@@ -15,23 +15,25 @@ const STANDBY_UNIT = "shoal-standby.socket";
 const STANDBY_PROXY_UNIT = "shoal-standby.service";
 /** Not /etc/systemd/system, so that administrators can override or mask the units there. */
 const UNIT_DIR = "/usr/local/lib/systemd/system";
-const BINARY = "/usr/local/bin/shoal";
+/** The paths of the binary that install.sh and the Debian package install. */
+const LOCAL_BINARY = "/usr/local/bin/shoal";
+const PACKAGE_BINARY = "/usr/bin/shoal";
 const STANDBY = standbySocketOf(DEFAULT_SOCKET);
 
 const HEADER =
   "# Written by shoal, which overwrites changes. To override a setting, use systemctl edit.\n";
 const UNSET_ENVIRONMENT = `UnsetEnvironment=BUN_BE_BUN BUN_OPTIONS BUN_INSPECT BUN_INSPECT_PRELOAD BUN_INSTALL
 UnsetEnvironment=NODE_OPTIONS NODE_EXTRA_CA_CERTS NODE_TLS_REJECT_UNAUTHORIZED`;
-const CHECK_BINARY = `timeout 30 ${BINARY} systemd check`;
+const check = (binary: string) => `timeout 30 ${binary} systemd check`;
 
 /** Unit files by their path below UNIT_DIR. install.sh lists the same paths, to remove or restore them. */
-const UNITS: Record<string, string> = {
+const unitsFor = (binary: string): Record<string, string> => ({
   [`${AGENT_UNIT}.d/10-shoal.conf`]: `[Unit]
 Wants=${STANDBY_UNIT} ${STOP_ORDER_UNIT}
 
 [Service]
 # After a downgrade, remove the standby socket: older agents do not start while it has their socket's path.
-ExecStartPre=-/bin/sh -c 'if [ -S ${STANDBY} ] && ${CHECK_BINARY} 2>&1 | grep -q "unknown command"; then \\
+ExecStartPre=-/bin/sh -c 'if [ -S ${STANDBY} ] && ${check(binary)} 2>&1 | grep -q "unknown command"; then \\
   rm -f ${STANDBY} ${DEFAULT_SOCKET}; fi'
 # An agent that crashes cannot switch to the standby socket itself.
 ExecStopPost=-/bin/sh -c '[ ! -S ${STANDBY} ] || ln -f ${STANDBY} ${DEFAULT_SOCKET}'
@@ -61,7 +63,7 @@ DefaultDependencies=no
 
 [Service]
 # If the binary is broken, connect clients directly to Docker Engine.
-ExecStart=/bin/sh -c 'if ${CHECK_BINARY}; then exec ${BINARY} systemd standby; fi; \\
+ExecStart=/bin/sh -c 'if ${check(binary)}; then exec ${binary} systemd standby; fi; \\
   engine=/run/docker-engine.sock; [ -S $$engine ] || engine=/run/docker.sock; \\
   exec /lib/systemd/systemd-socket-proxyd --exit-idle-time=5s $$engine'
 SyslogIdentifier=shoal-standby
@@ -77,7 +79,7 @@ After=${AGENT_UNIT}
 Type=oneshot
 RemainAfterExit=yes
 ExecStart=/bin/true
-ExecStop=-${BINARY} systemd wait-for-docker-users
+ExecStop=-${binary} systemd wait-for-docker-users
 TimeoutStopSec=100
 ${UNSET_ENVIRONMENT}
 `,
@@ -87,25 +89,29 @@ ${UNSET_ENVIRONMENT}
 # At shutdown, keep serving the Docker socket until Docker has stopped.
 Before=docker.service shoal-socket.service
 `,
-};
+});
 
 /** Writes the units that are missing or differ, below the directory `root`. Returns the paths that it wrote. */
 export function writeUnits(root = "/"): string[] {
-  return Object.entries(UNITS).flatMap(([name, text]) => {
-    const path = join(root, UNIT_DIR, name);
-    if (readText(path) === HEADER + text) return [];
-    mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
-    writeAtomically(path, HEADER + text, 0o644);
-    return [path];
-  });
+  // During an upgrade, the process runs from a file next to the installed binary.
+  const isPackaged = dirname(process.execPath) === dirname(join(root, PACKAGE_BINARY));
+  return Object.entries(unitsFor(isPackaged ? PACKAGE_BINARY : LOCAL_BINARY)).flatMap(
+    ([name, text]) => {
+      const path = join(root, UNIT_DIR, name);
+      if (readText(path) === HEADER + text) return [];
+      mkdirSync(dirname(path), { recursive: true, mode: 0o755 });
+      writeAtomically(path, HEADER + text, 0o644);
+      return [path];
+    },
+  );
 }
 
 /**
- * Brings the units up to date and starts them, if this process is the agent that install.sh installed. `binary` is the
+ * Brings the units up to date and starts them, if install.sh or the package installed this agent. `binary` is the
  * path from which the init system starts the agent. Returns the paths that it wrote.
  */
 export async function updateUnits(binary: string): Promise<string[]> {
-  if (binary !== BINARY || !hasSystemd()) return [];
+  if (![LOCAL_BINARY, PACKAGE_BINARY].includes(binary) || !hasSystemd()) return [];
   if (!readFileSync("/proc/self/cgroup", "utf8").includes(`/${AGENT_UNIT}\n`)) return [];
   const written = writeUnits();
   if (written.length > 0) {

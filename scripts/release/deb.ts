@@ -1,0 +1,92 @@
+/** Packs the Debian package for one architecture (DESIGN.md). */
+import { $ } from "bun";
+import { readFileSync, statSync } from "node:fs";
+import { join } from "node:path";
+import { COMPLETION_SCRIPTS } from "../../agent/client/cli/completion-scripts.ts";
+import { VERSION } from "../../agent/host/version.ts";
+import { ROOT } from "./lock-file.ts";
+import { manPage } from "./man-page.ts";
+import { thirdPartyNotices } from "./notices.ts";
+import type { Platform } from "./platforms.ts";
+import { normalize, type Packaging, stageExecutable, stageFile } from "./staging.ts";
+
+const MAINTAINER = "shoal maintainers <maintainers@shoal.invalid>";
+const MAINTAINER_SCRIPTS = ["preinst", "postinst", "prerm", "postrm"];
+const COMPLETION_PATHS = {
+  bash: "usr/share/bash-completion/completions/shoal",
+  zsh: "usr/share/zsh/vendor-completions/_shoal",
+  fish: "usr/share/fish/vendor_completions.d/shoal.fish",
+} as const;
+
+const COPYRIGHT = `Copyright the shoal maintainers. shoal has no public licence.
+
+The binary contains third-party software. Its licences are in THIRD-PARTY-NOTICES.txt.gz in this directory.
+`;
+
+/** Returns the path of the package, which is in `workDir`. Tests pass a `version` to stand in for a later release. */
+export async function packDeb(
+  platform: Platform,
+  { binary, workDir, date }: Packaging,
+  version = VERSION.version,
+): Promise<string> {
+  const architecture = platform.replace("linux-", "");
+  const dir = join(workDir, "package");
+  const stage = (path: string, content: string) =>
+    stageFile(join(dir, path), path.endsWith(".gz") ? gzip(content) : content);
+  const installer = join(dir, "usr/share/shoal/install.sh");
+  stageExecutable(join(dir, "usr/bin/shoal"), binary);
+  stageExecutable(installer, join(ROOT, "scripts/install.sh"));
+  await $`${installer} --package-units --root ${dir}`;
+  for (const shell of ["bash", "zsh", "fish"] as const)
+    stage(COMPLETION_PATHS[shell], COMPLETION_SCRIPTS[shell]);
+  stage("usr/share/man/man1/shoal.1.gz", manPage(date));
+  stage("usr/share/doc/shoal/copyright", COPYRIGHT);
+  stage("usr/share/doc/shoal/THIRD-PARTY-NOTICES.txt.gz", thirdPartyNotices());
+  stage("usr/share/doc/shoal/changelog.gz", changelog(version, date));
+
+  const files = normalize(dir, date).filter((path) => statSync(join(dir, path)).isFile());
+  const kibibytes = files.map((path) => Math.ceil(statSync(join(dir, path)).size / 1024));
+  const installedSize = kibibytes.reduce((sum, size) => sum + size);
+  stage("DEBIAN/control", control({ version, architecture, installedSize }));
+  stage("DEBIAN/md5sums", await $`md5sum ${files}`.cwd(dir).text());
+  for (const name of MAINTAINER_SCRIPTS) {
+    const source = join(import.meta.dir, "debian", `${name}.sh`);
+    stageExecutable(join(dir, "DEBIAN", name), source);
+    stage(`DEBIAN/${name}`, readFileSync(source, "utf8").replaceAll("@VERSION@", version));
+  }
+  normalize(dir, date);
+
+  const path = join(workDir, `shoal_${version}_${architecture}.deb`);
+  const env = { PATH: process.env["PATH"], SOURCE_DATE_EPOCH: String(date.getTime() / 1000) };
+  // Every dpkg reads gzip, and xz would take minutes for this binary.
+  await $`dpkg-deb --root-owner-group -Zgzip -z6 --build ${dir} ${path}`.env(env).quiet();
+  return path;
+}
+
+const gzip = (text: string) => Bun.gzipSync(text, { level: 9 });
+
+/** The Docker CLI is only recommended, because some releases of docker.io contain it and others do not. */
+function control(fields: { version: string; architecture: string; installedSize: number }): string {
+  return `Package: shoal
+Version: ${fields.version}
+Architecture: ${fields.architecture}
+Maintainer: ${MAINTAINER}
+Installed-Size: ${fields.installedSize}
+Depends: libc6 (>= 2.17), docker-ce (>= 5:20.10) | docker.io (>= 20.10) | moby-engine (>= 20.10), iptables, iproute2, kmod, procps
+Recommends: docker-ce-cli | docker-cli | moby-cli, nftables, rsync
+Section: admin
+Priority: optional
+Description: container orchestrator with Docker Swarm's API
+ shoal runs Docker hosts as one cluster, beside an unmodified Docker Engine.
+ This package contains the node agent and the command-line client.
+`;
+}
+
+function changelog(version: string, date: Date): string {
+  return `shoal (${version}) stable; urgency=medium
+
+  * Release ${version}. For the upgrade notes, run "shoal help upgrade".
+
+ -- ${MAINTAINER}  ${date.toUTCString().replace("GMT", "+0000")}
+`;
+}
