@@ -1,7 +1,8 @@
 /** Defines `shoal deploy`. */
 import type { Command } from "commander";
 import type { DeployFlags } from "./deploy.ts";
-import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { withEndpoint } from "./endpoint-options.ts";
+import { runStackChange } from "./stack-change.ts";
 import { WITH_REGISTRY_AUTH, withWait } from "./stack-commands.ts";
 
 const collect = (value: string, earlier: string[] = []) => [...earlier, value];
@@ -48,9 +49,13 @@ export function addDeployCommand(program: Command): void {
     .option("--no-cache", "Build without the builder's cache")
     .option(...WITH_REGISTRY_AUTH);
   withWait(deploy).action((flags: DeployFlags, command: Command) =>
-    runWithClient(command, flags.dryRun === true ? "reads" : "changes", async (api) => {
-      const { deployProject } = await import("./deploy.ts");
-      await deployProject(api, flags);
-    }),
+    runStackChange(
+      command,
+      { effect: flags.dryRun === true ? "reads" : "changes" },
+      async (change) => {
+        const { deployProject } = await import("./deploy.ts");
+        await deployProject(change, flags);
+      },
+    ),
   );
 }

@@ -7,11 +7,12 @@ import { buildImages } from "../build/build-images.ts";
 import { loadProject, type Project } from "../project/load.ts";
 import { confirm, requireTerminal } from "./confirm.ts";
 import { renderChanges, renderPlan } from "./plan-text.ts";
-import { printError, printJson } from "./print.ts";
-import { createProgress, type Progress } from "../progress.ts";
+import { printError } from "./print.ts";
+import type { Progress } from "../progress.ts";
 import { registryAuths } from "../registry-auth.ts";
 import { pathOf, send } from "./stack-api.ts";
-import { printJsonFailure, rollbackSettings } from "./stack-submit.ts";
+import type { StackChange } from "./stack-change.ts";
+import { rollbackSettings } from "./stack-submit.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
 
 export type DeployFlags = WaitFlags & {
@@ -32,24 +33,9 @@ export type DeployFlags = WaitFlags & {
 
 type Deployment = { api: ApiClient; name: string; request: StackRequestBody; progress: Progress };
 
-export async function deployProject(api: ApiClient, flags: DeployFlags): Promise<void> {
-  const progress = createProgress(flags.json === true ? process.stderr : process.stdout);
-  const result: Record<string, unknown> = {};
-  try {
-    await run(api, flags, progress, result);
-  } catch (error) {
-    if (flags.json === true) printJsonFailure(result, error);
-    throw error;
-  }
-  if (flags.json === true) printJson(result);
-}
-
-/** Adds to `result` after each step, so that the JSON output of a failure shows how far the deployment got. */
-async function run(
-  api: ApiClient,
+export async function deployProject(
+  { api, progress, result }: StackChange,
   flags: DeployFlags,
-  progress: Progress,
-  result: Record<string, unknown>,
 ): Promise<void> {
   const settings = { ...rollbackSettings(flags), ...canaryOf(flags), Prune: flags.prune };
   const project = readProject(flags);

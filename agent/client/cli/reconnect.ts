@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 
 /** How long the cluster may be unreachable, as during an election or an agent restart, before the client gives up. */
-const UNREACHABLE_MS_MAX = 120_000;
+export const UNREACHABLE_MS_MAX = 120_000;
 const RETRY_MS = 1_000;
 
 export type Reconnect = {

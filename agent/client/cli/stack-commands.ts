@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { takeTrailingArgument } from "./trailing-argument.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { runStackChange } from "./stack-change.ts";
 import type { RollbackFlags } from "./stack.ts";
 import { addStackLogsCommand } from "./stack-logs-command.ts";
 import type { FileFlags } from "./stack-files.ts";
@@ -73,10 +74,11 @@ export function addStackCommands(program: Command): void {
         flags: FileFlags & SubmitFlags & { token?: string },
         command: Command,
       ) =>
-        runWithClient(command, "changes", async (api) => {
+        runStackChange(command, { effect: "changes", name: given }, async (change) => {
           const name = takeTrailingArgument(given, flags.composeFile, "name");
+          change.result["Name"] = name;
           const { deployStack } = await import("./stack.ts");
-          await deployStack(api, name, flags);
+          await deployStack(change, name, flags);
         }),
     );
   withWait(
@@ -92,10 +94,14 @@ export function addStackCommands(program: Command): void {
     .option("--plan", "Show the changes without applying them")
     .option(...WITH_REGISTRY_AUTH)
     .action((name: string, flags: SubmitFlags & RollbackFlags, command: Command) =>
-      runWithClient(command, flags.plan === true ? "reads" : "changes", async (api) => {
-        const { rollBackStack } = await import("./stack.ts");
-        await rollBackStack(api, name, flags);
-      }),
+      runStackChange(
+        command,
+        { effect: flags.plan === true ? "reads" : "changes", name },
+        async (change) => {
+          const { rollBackStack } = await import("./stack.ts");
+          await rollBackStack(change, name, flags);
+        },
+      ),
     );
   withEndpoint(stack.command("promote"))
     .description("Promote a stack's canary: update the remaining tasks and wait for them")
@@ -104,9 +110,9 @@ export function addStackCommands(program: Command): void {
     .option("--timeout <seconds>", "Maximum time to wait for the services", "600")
     .option("--json", "Print the result as JSON, and the progress on standard error")
     .action((name: string, flags: PromoteFlags, command: Command) =>
-      runWithClient(command, "changes", async (api) => {
+      runStackChange(command, { effect: "changes", name }, async (change) => {
         const { promoteStack } = await import("./stack-promote.ts");
-        await promoteStack(api, name, flags);
+        await promoteStack(change, name, flags);
       }),
     );
   withEndpoint(stack.command("ls"))

@@ -1,12 +1,11 @@
-/** The common part of the commands that change a stack: the wait flags, the wait itself, and `--json`. */
+/** The common part of the commands that change a stack: the wait flags and the wait itself. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { RollbackRequestBody } from "../../api/routes/stack-request.ts";
 import type { PlanResponse } from "../../api/routes/stack-responses.ts";
 import { PROGRESS_TIMEOUT_MS } from "../../rollout/verdict.ts";
-import type { ApiClient } from "../api-client.ts";
 import { renderPlan } from "./plan-text.ts";
-import { printError, printJson } from "./print.ts";
-import { createProgress } from "../progress.ts";
+import { printError } from "./print.ts";
+import type { StackChange } from "./stack-change.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
 
 const TIMEOUT_SECONDS_MAX = 86_400;
@@ -22,34 +21,18 @@ type Settings = Pick<RollbackRequestBody, "StableSeconds" | "TimeoutSeconds"> & 
 
 /** Sends a deployment with `submit`, prints its changes, and waits for its outcome. */
 export async function submitAndFollow(
-  api: ApiClient,
+  { api, progress, result }: StackChange,
   name: string,
   flags: SubmitFlags,
   submit: (settings: Settings) => Promise<PlanResponse>,
 ): Promise<void> {
-  const isJson = flags.json === true;
-  const progress = createProgress(isJson ? process.stderr : process.stdout);
-  let result: object = { Name: name };
-  try {
-    const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
-    const plan = await submitCompatibly(submit, flags);
-    result = { ...result, Plan: plan };
-    progress.log(renderPlan(plan, flags.plan !== true));
-    if (flags.detach !== true && flags.plan !== true) {
-      const options = { revision: plan.Revision, timeoutSeconds, stableSeconds, progress };
-      result = { ...result, Stack: await followDeployment(api, name, options) };
-    }
-  } catch (error) {
-    if (isJson) printJsonFailure(result, error);
-    throw error;
-  }
-  if (isJson) printJson(result);
-}
-
-export function printJsonFailure(result: object, error: unknown): void {
-  if (!(error instanceof ClusterError)) return;
-  const { Failure, RolledBackTo, Stack } = error.details;
-  printJson({ ...result, Error: error.message, Failure, RolledBackTo, Stack });
+  const [timeoutSeconds, stableSeconds] = [waitSecondsOf(flags), stableSecondsOf(flags)];
+  const plan = await submitCompatibly(submit, flags);
+  result["Plan"] = plan;
+  progress.log(renderPlan(plan, flags.plan !== true));
+  if (flags.detach === true || flags.plan === true) return;
+  const options = { revision: plan.Revision, timeoutSeconds, stableSeconds, progress };
+  result["Stack"] = await followDeployment(api, name, options);
 }
 
 /** Returns the settings with which the leader rolls back a deployment that fails or exceeds --timeout. */

@@ -5,6 +5,7 @@ import { PROGRESS_TIMEOUT_MS, STABLE_DEFAULT_MS } from "../../rollout/verdict.ts
 import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
+import { readWithRetry, UNREACHABLE_MS_MAX } from "./reconnect.ts";
 import { pathOf } from "./stack-api.ts";
 import { createStackCheck } from "./stack-check.ts";
 import {
@@ -16,8 +17,6 @@ import {
 } from "./stack-failure.ts";
 
 const POLL_MS = 500;
-/** How long the cluster may be unreachable or without a leader before the client gives up. */
-const OUTAGE_MS_MAX = 120_000;
 /** How much longer than the leader the client waits, so that it can report the leader's verdict. */
 const VERDICT_MARGIN_MS = 60_000;
 const WAIT_S_DEFAULT = 600;
@@ -78,7 +77,7 @@ export async function followDeployment(
   options: FollowOptions,
 ): Promise<StackDetails> {
   const { progress } = options;
-  const read = <T>(path: string) => readThroughOutage<T>(api, path, name, progress);
+  const read = <T>(path: string) => readStack<T>(api, path, name, progress);
   const poll = async () => {
     const stack = await read<StackDetails>(pathOf(name));
     for (const service of stack.Services) progress.update(service.Name, progressLine(service));
@@ -160,7 +159,7 @@ async function waitForRollback(
   const { revision, progress } = follower;
   let stack = failed;
   try {
-    const endMs = performance.now() + OUTAGE_MS_MAX;
+    const endMs = performance.now() + UNREACHABLE_MS_MAX;
     while (revisionOf(stack, revision)?.Supervision && revisionOf(stack, revision)?.Failure) {
       if (performance.now() > endMs)
         return { final: stack, rollback: "The rollback has not started yet." };
@@ -203,32 +202,23 @@ function revisionOf(stack: StackDetails, number: number): RevisionSummary | unde
   return stack.Revisions.find((revision) => revision.Number === number);
 }
 
-/** Sends a GET request, and retries it while the manager is unreachable or the cluster has no leader. */
-async function readThroughOutage<T>(
+/** Reads a path of the stack, also while the manager is unreachable or the cluster has no leader. */
+async function readStack<T>(
   api: ApiClient,
   path: string,
   name: string,
   progress: Progress,
 ): Promise<T> {
-  const endMs = performance.now() + OUTAGE_MS_MAX;
-  for (let attempt = 1; ; attempt += 1) {
-    try {
-      return (await api.json(path)) as T;
-    } catch (error) {
-      if (!(error instanceof ClusterError)) throw error;
-      const status = Number(error.details["status"]);
-      if (status === 404)
-        throw new ClusterError("not-found", `Stack ${name} was removed during its deployment`);
-      if (error.code !== "unavailable" && !(status >= 500)) throw error;
-      if (performance.now() > endMs) {
-        throw new ClusterError(
-          "unavailable",
-          `${error.message}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
-        );
-      }
-      if (attempt === 1)
-        progress.log(`Retrying for up to ${OUTAGE_MS_MAX / 1_000} s: ${error.message}`);
-      await Bun.sleep(2 * POLL_MS);
-    }
+  try {
+    const { body } = await readWithRetry(api, () => path, {
+      failure: (reason) =>
+        `${reason}\nThe deployment continues in the cluster. Run "shoal stack show ${name}" for its outcome`,
+      onLost: (reason) =>
+        progress.log(`Retrying for up to ${UNREACHABLE_MS_MAX / 1_000} s: ${reason}`),
+    });
+    return body as T;
+  } catch (error) {
+    if (!(error instanceof ClusterError) || error.details["status"] !== 404) throw error;
+    throw new ClusterError("not-found", `Stack ${name} was removed during its deployment`);
   }
 }

@@ -5,6 +5,7 @@ import type { ApiClient } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
 import { registryAuths } from "../registry-auth.ts";
 import { ago, table } from "./table.ts";
+import type { StackChange } from "./stack-change.ts";
 import { type FileFlags, buildRequest } from "./stack-files.ts";
 import { type SubmitFlags, submitAndFollow } from "./stack-submit.ts";
 import { pathOf, get, send } from "./stack-api.ts";
@@ -26,29 +27,30 @@ export async function planDeployment(
 }
 
 export async function deployStack(
-  api: ApiClient,
+  change: StackChange,
   name: string,
   flags: FileFlags & SubmitFlags & { token?: string },
 ): Promise<void> {
   // Built at most once, because standard input can be read only once.
   let request: StackRequestBody | undefined;
-  await submitAndFollow(api, name, flags, (settings) => {
+  await submitAndFollow(change, name, flags, (settings) => {
     request ??= { ...buildRequest(flags), Token: flags.token ?? "" };
-    return send<PlanResponse>(api, pathOf(name), "PUT", { ...request, ...settings });
+    return send<PlanResponse>(change.api, pathOf(name), "PUT", { ...request, ...settings });
   });
 }
 
 export async function rollBackStack(
-  api: ApiClient,
+  change: StackChange,
   name: string,
   flags: SubmitFlags & RollbackFlags,
 ): Promise<void> {
+  const { api } = change;
   const query = new URLSearchParams({
     ...(flags.revision === undefined ? {} : { revision: flags.revision }),
     ...(flags.plan === true ? { plan: "1" } : {}),
   });
   const path = `${pathOf(name)}/rollback?${query.toString()}`;
-  await submitAndFollow(api, name, flags, async (settings) => {
+  await submitAndFollow(change, name, flags, async (settings) => {
     const body: RollbackRequestBody =
       flags.withRegistryAuth === true
         ? { RegistryAuth: registryAuths(await rollbackImages(api, name, flags.revision)) }

@@ -53,6 +53,14 @@ describe("--json", () => {
     expect(JSON.parse((await cluster.run(`shoal ${line} --json`)).stdout)).toMatchObject(expected);
   });
 
+  test.each(["deploy --yes", "stack deploy -c c.yaml s", "stack rollback s", "stack promote s"])(
+    "shoal %s reports a failed connection as JSON",
+    async (line) => {
+      const { code, stdout } = await cluster.run(`shoal ${line} --json --context absent`);
+      expect([code, JSON.parse(stdout).Error]).toEqual([1, expect.stringContaining('"absent"')]);
+    },
+  );
+
   test("is refused where it would be ignored", async () => {
     const { code, stderr } = await cluster.run("shoal rebalance --yes --json");
     expect([code, stderr]).toEqual([1, expect.stringContaining("requires option '--dry-run'")]);

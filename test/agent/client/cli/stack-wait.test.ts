@@ -48,7 +48,13 @@ function follow(
       Revisions: revisions.map((revision, index) => ({ Number: index + 1, ...revision })),
     };
   };
-  const call = async () => {
+  const call = async (path: string) => {
+    if (!path.includes("/logs")) {
+      return json(path).then(Response.json, (error: ClusterError) => {
+        if (error.code === "unavailable") throw error;
+        return new Response(error.message, { status: Number(error.details["status"]) });
+      });
+    }
     if (!options.log) return new Response("task t1 not found", { status: 404 });
     return new Response(new Uint8Array(options.log));
   };
