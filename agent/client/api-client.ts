@@ -8,6 +8,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { PEER_ERROR_TEXTS } from "../../core/frozen.ts";
 import { createHeadReader, parseResponseHead } from "../../net/http/framing.ts";
 import { DEFAULT_SOCKET } from "../host/default-paths.ts";
+import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import { type Target, targetName } from "./endpoint.ts";
 import { openSshSocket, type SshTarget } from "./ssh.ts";
 
@@ -116,7 +117,10 @@ export function createClusterApi(
     const { status } = response;
     let message = messageOf(await textOf(response)) || `status ${status}`;
     if (message === PEER_ERROR_TEXTS.unknownRoute && path.startsWith("/shoal/")) {
-      message += `: ${name} is a plain Docker Engine or an older shoal. Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`;
+      const hint = IS_LINUX
+        ? `Select a shoal endpoint; for the agent on this host, pass --socket ${DEFAULT_SOCKET}`
+        : SELECT_CLUSTER_HINT;
+      message += `: ${name} is a plain Docker Engine or an older shoal. ${hint}`;
     }
     throw new ClusterError("docker", message, { details: { status } });
   };
@@ -225,6 +229,7 @@ function hijack(
 
 /** Explains a failed connection to a Unix socket. Bun reports a missing permission like a missing agent. */
 function socketHint(path: string): string {
+  if (!IS_LINUX) return `the socket does not accept connections. ${SELECT_CLUSTER_HINT}`;
   try {
     accessSync(path, constants.W_OK);
   } catch (error) {

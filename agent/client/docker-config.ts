@@ -5,11 +5,13 @@ import { join } from "node:path";
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { decodeText } from "../host/text-file.ts";
+import { IS_WINDOWS } from "./client-os.ts";
 
 export type Env = Record<string, string | undefined>;
 
 export function dockerConfigDir(env: Env): string {
-  return env["DOCKER_CONFIG"] || join(env["HOME"] || homedir(), ".docker");
+  // On Windows, Docker ignores HOME, which Git Bash sets.
+  return env["DOCKER_CONFIG"] || join((!IS_WINDOWS && env["HOME"]) || homedir(), ".docker");
 }
 
 /** An object schema whose field names match in any letter case, as in Go's JSON decoder. */

@@ -9,6 +9,7 @@ import { join, resolve } from "node:path";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { DEFAULT_ENGINE, DEFAULT_SOCKET } from "../host/default-paths.ts";
+import { IS_LINUX, SELECT_CLUSTER_HINT } from "./client-os.ts";
 import {
   dockerConfigDir,
   type Env,
@@ -76,7 +77,9 @@ export function resolveEndpoint(flags: EndpointFlags, env: Env, local = LOCAL_SO
   if (flags.socket !== undefined) return { target: { type: "unix", path: flags.socket } };
   const localShoal: Endpoint = { target: { type: "unix", path: local.shoal } };
   const selection = select(flags, env);
-  if (!selection) return localShoal;
+  if (!selection && IS_LINUX) return localShoal;
+  if (!selection)
+    throw new ClusterError("invalid-argument", `No cluster is selected. ${SELECT_CLUSTER_HINT}`);
   const target = parseTarget(selection, local.shoal);
   if (target.type === "unix") {
     const isSame = (path: string) => realPath(path) === realPath(target.path);
@@ -192,9 +195,10 @@ function loadTls(subject: string, dir: string, { needsCa }: { needsCa: boolean }
     const text = readOptionalFile(join(dir, file));
     if (text !== undefined) return text;
     const hint = needsCa ? "Set DOCKER_CERT_PATH" : "Add ca, cert and key to the context";
+    const orLocal = IS_LINUX ? `, or pass --socket ${DEFAULT_SOCKET} for this host` : "";
     throw invalid(
       subject,
-      `a TCP endpoint requires a client certificate, and ${join(dir, file)} does not exist. ${hint} (see "shoal help security"), or pass --socket ${DEFAULT_SOCKET} for this host`,
+      `a TCP endpoint requires a client certificate, and ${join(dir, file)} does not exist. ${hint} (see "shoal help security")${orLocal}`,
     );
   };
   const ca = needsCa ? read("ca.pem") : readOptionalFile(join(dir, "ca.pem"));
@@ -206,6 +210,12 @@ function parseTarget(selection: Selection, shoalSocket: string): Target {
   const address = selection.address.trim();
   if (address.startsWith("unix://")) {
     return { type: "unix", path: address.slice("unix://".length) || DEFAULT_ENGINE };
+  }
+  if (address.startsWith("npipe://")) {
+    throw invalid(
+      selection.selectedBy,
+      `the named pipe ${address} belongs to this machine's Docker Engine. ${SELECT_CLUSTER_HINT}`,
+    );
   }
   const ssh = parseSshTarget(address, shoalSocket);
   if (ssh) return ssh;

@@ -8,6 +8,7 @@ import { homedir } from "node:os";
 import { join } from "node:path";
 import { text } from "node:stream/consumers";
 import { ClusterError, reasonOf } from "../../core/errors.ts";
+import { IS_WINDOWS } from "./client-os.ts";
 import type { Env } from "./docker-config.ts";
 import { dockerEndpoint, LOCAL_SOCKETS } from "./endpoint.ts";
 
@@ -36,6 +37,7 @@ type Candidate = { context?: string; address: string };
 const PROBE_TIMEOUT_MS = 10_000;
 /** The contexts that Docker Desktop, rootless Docker, Colima, OrbStack and Rancher Desktop create. */
 const LOCAL_CONTEXTS = ["desktop-linux", "rootless", "colima", "orbstack", "rancher-desktop"];
+const WINDOWS_ENGINE = "npipe:////./pipe/docker_engine";
 const ENDPOINT_VARIABLES = new Set([
   "DOCKER_HOST",
   "DOCKER_CONTEXT",
@@ -68,7 +70,9 @@ export async function localDocker(
   }
   if (builder === "auto" || builder === "local") {
     for (const candidate of localCandidates(env, engineSockets)) {
-      if (await isPlainEngine(candidate.address)) return createDocker(program, candidate, env);
+      const docker = createDocker(program, candidate, env);
+      const isPipe = candidate.address.startsWith("npipe://");
+      if (await (isPipe ? isLinuxEngine(docker) : isPlainEngine(candidate.address))) return docker;
     }
     if (builder === "auto") return undefined;
     throw cannotUse("no Docker Engine that you may use is running on this machine");
@@ -103,7 +107,19 @@ function localCandidates(env: Env, engineSockets: readonly string[]): Candidate[
   return [
     ...[undefined, ...LOCAL_CONTEXTS].flatMap(endpointOf),
     ...[...engineSockets, ...userSockets].map((path) => ({ address: `unix://${path}` })),
+    ...(IS_WINDOWS ? [{ address: WINDOWS_ENGINE }] : []),
   ];
+}
+
+/**
+ * Probes a named pipe through the CLI, because Bun's `fetch` cannot. shoal never serves a pipe, but Docker Desktop may
+ * be in its mode for Windows containers.
+ */
+function isLinuxEngine(docker: LocalDocker): Promise<boolean> {
+  return docker.run(["version", "--format", "{{.Server.Os}}"]).then(
+    (os) => os.trim() === "linux",
+    () => false,
+  );
 }
 
 /** Reports whether the address is a local socket on which an engine responds, and not shoal or a tunnel to it. */

@@ -10,6 +10,7 @@ import {
   REQUEST_BYTES_MAX,
 } from "../../builds/protocol.ts";
 import { type TarEntry, textEntry } from "../../builds/tar.ts";
+import { permissionsOf, withSlashes } from "../client-os.ts";
 import type { IgnoreRules } from "./dockerignore.ts";
 
 /** A tar header and the padding of a file. */
@@ -35,11 +36,15 @@ export function listContext(root: string, rules: IgnoreRules): TarHeader[] {
         continue;
       }
       const stats = lstatSync(join(root, name));
-      const common = { name, size: 0, mode: stats.mode & 0o7777, mtime: stats.mtime };
+      const common = { name, size: 0, mode: permissionsOf(stats), mtime: stats.mtime };
       if (stats.isFile()) entries.push({ ...common, type: "file", size: stats.size });
       else if (stats.isDirectory()) entries.push({ ...common, type: "directory" });
       else if (stats.isSymbolicLink())
-        entries.push({ ...common, type: "symlink", linkname: readlinkSync(join(root, name)) });
+        entries.push({
+          ...common,
+          type: "symlink",
+          linkname: withSlashes(readlinkSync(join(root, name))),
+        });
       // Docker also leaves sockets out.
       else if (!stats.isSocket()) throw refuse(`contains the special file ${name}`);
       bytes += ENTRY_OVERHEAD_BYTES + (stats.isFile() ? stats.size : 0);

@@ -15,6 +15,7 @@ import { basename, dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { decodeSnapshot } from "../../../core/store/sqlite-snapshot.ts";
 import type { ApiClient } from "../api-client.ts";
+import { IS_WINDOWS } from "../client-os.ts";
 import { type Backup, decodeBackup, encodeBackup, unlockKeyIn } from "../../node/backup/backup.ts";
 
 export type BackupFlags = { output?: string; passphraseFile?: string };
@@ -46,8 +47,9 @@ export async function runBackup(api: ApiClient, flags: BackupFlags): Promise<voi
     "The backup contains the cluster's CA key, join tokens and all secrets. Anyone who can read it can impersonate any node.",
   );
   if (secret === undefined) {
+    const access = IS_WINDOWS ? "has the permissions of its folder" : "only its owner can read it";
     printToStderr(
-      "The backup is not encrypted and only its owner can read it. Use --passphrase-file to encrypt it.",
+      `The backup is not encrypted and ${access}. Use --passphrase-file to encrypt it.`,
     );
   }
   if (passphrase === undefined && secret !== undefined) {

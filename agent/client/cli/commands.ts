@@ -25,6 +25,7 @@ import { requireDryRunForJson } from "./dry-run-json.ts";
 import { addDeployCommand } from "./deploy-command.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
+import { refuseHostCommandsOutsideLinux } from "./host-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
 import { addRevocationCommands } from "./revocation-commands.ts";
@@ -44,6 +45,7 @@ import { addStackCommands } from "./stack-commands.ts";
 
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addGlobalEndpointOptions(program);
+  refuseHostCommandsOutsideLinux(program);
   program
     .helpCommand(false)
     .command("help")

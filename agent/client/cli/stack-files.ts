@@ -6,7 +6,7 @@ import { plainText } from "../../host/plain-text.ts";
 import { neededContents, neededImages } from "../../stacks/compose/compose.ts";
 import { parseEnvFile } from "../../stacks/compose/env-file.ts";
 import { lookupIn } from "../../stacks/compose/model.ts";
-import { localPath, readBytes, readText } from "../project/read-file.ts";
+import { localPath, readBytes, readText, STDIN_PATH } from "../project/read-file.ts";
 import { registryAuths } from "../registry-auth.ts";
 
 export type FileFlags = {
@@ -25,7 +25,7 @@ export function buildRequest(flags: FileFlags): StackRequestBody {
   const dir = first === "-" ? process.cwd() : dirname(resolve(first));
   const files = flags.composeFile.map((path) => ({
     name: path === "-" ? "standard input" : basename(path),
-    text: readText(path === "-" ? "/dev/stdin" : path),
+    text: readText(path === "-" ? STDIN_PATH : path),
   }));
   const envFile = flags.envFile ?? join(dir, ".env");
   const isEnvFile = flags.envFile !== undefined || existsSync(envFile);

@@ -18,6 +18,7 @@ import {
   ownVersion,
 } from "../../upgrade/binary.ts";
 import type { ApiClient } from "../api-client.ts";
+import { IS_LINUX } from "../client-os.ts";
 import type { Overview } from "../../specs/overview.ts";
 import { print, printJson } from "./print.ts";
 import { canRedraw, createProgress, type Progress } from "../progress.ts";
@@ -110,7 +111,7 @@ async function readBinary(path: string): Promise<BinaryFile> {
 }
 
 /**
- * Checks the binary on this machine before it is uploaded. A binary for another architecture cannot run here, so the
+ * Checks the binary on this machine before it is uploaded. A binary for another platform cannot run here, so the
  * target hosts check it instead.
  */
 async function checkBinaryLocally(
@@ -122,8 +123,9 @@ async function checkBinaryLocally(
     throw new ClusterError("invalid-argument", `Cannot upgrade to "${path}": ${why}`);
   };
   const architecture = architectureOf(bytes);
-  if (architecture === undefined) reject("the file is not a Linux binary for x86-64 or arm64");
-  if (architecture !== ownArchitecture()) return;
+  if (architecture === undefined)
+    reject("the file is not a Linux binary for x86-64 or arm64; unpack an archive first");
+  if (!IS_LINUX || architecture !== ownArchitecture()) return;
   const version = await readBinaryVersion(resolve(path)).catch((error: unknown) => {
     if (error instanceof ClusterError) return reject(error.message);
     throw error;
@@ -292,9 +294,11 @@ function planRow({ name, role, isLeader, version, commit, step, skipped }: Plann
 
 async function upgradeAll(run: UpgradeRun, hosts: readonly Surveyed[]): Promise<void> {
   const { calls, program } = run;
+  // No host runs the binary of a macOS or Windows client, so those clients upload the whole binary.
+  const own = IS_LINUX ? RUNNING_BINARY : process.execPath;
   const uploader = createUploader(calls, program, {
-    sha256: await sha256OfFile(RUNNING_BINARY),
-    read: () => readFile(RUNNING_BINARY),
+    sha256: await sha256OfFile(own),
+    read: () => readFile(own),
   });
   const todo = hosts.filter((host) => host.obstacle === undefined && !isDone(host, program));
   for (const group of groupsOf(todo)) {

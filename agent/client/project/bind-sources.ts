@@ -7,12 +7,13 @@
  */
 import { spawnSync } from "node:child_process";
 import { lstatSync, readdirSync, realpathSync, type Stats, statSync } from "node:fs";
-import { basename, join, relative, resolve } from "node:path";
+import { basename, isAbsolute, join, posix, relative, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { DATA_KINDS } from "../../specs/validate/data-spec.ts";
 import type { ProjectPath } from "../../stacks/compose/model.ts";
 import { displayPath, PROJECT_FILES_MAX } from "../../stacks/compose/project-binds.ts";
 import type { ProjectSources } from "../../stacks/compose/project-files.ts";
+import { permissionsOf, withSlashes } from "../client-os.ts";
 
 /** A deployment is one proposal of at most 4 MiB, in which files are encoded as base64. */
 const TOTAL_BYTES_MAX = 2_500_000;
@@ -40,7 +41,8 @@ export function bindSources(project: Project): (path: string, use: Use) => Proje
     };
     const root = resolve(project.directory, path);
     const Files: ProjectPath["Files"] = [];
-    const add = (Name: string, { size, mode }: Stats) => {
+    const add = (Name: string, stats: Stats) => {
+      const { size } = stats;
       const { dataBytesMax } = DATA_KINDS.configs;
       if (size >= dataBytesMax)
         refuse(
@@ -53,7 +55,7 @@ export function bindSources(project: Project): (path: string, use: Use) => Proje
           `the bind mounts exceed ${PROJECT_FILES_MAX} files or ${TOTAL_BYTES_MAX} bytes in total; ${REMEDY}`,
         );
       }
-      Files.push({ Name, IsExecutable: (mode & 0o100) !== 0 });
+      Files.push({ Name, IsExecutable: (permissionsOf(stats) & 0o100) !== 0 });
     };
     try {
       const stats = statSync(root, { throwIfNoEntry: false });
@@ -77,7 +79,9 @@ export function bindSources(project: Project): (path: string, use: Use) => Proje
 
 /** Reports whether `path` is `directory` or lies below it. */
 export function isInside(directory: string, path: string): boolean {
-  return !/^\.\.(?:\/|$)/.test(relative(directory, path));
+  const route = relative(directory, path);
+  // On Windows, the route to another drive is an absolute path.
+  return !isAbsolute(route) && !/^\.\.(?:\/|$)/.test(withSlashes(route));
 }
 
 function walk(
@@ -101,7 +105,7 @@ function walk(
     const stats = statSync(full, { throwIfNoEntry: false });
     if (!stats || !(stats.isFile() || stats.isDirectory())) {
       project.warnings.push(
-        `${displayPath(join(path, name))} is not sent, because it is a broken link, a socket or a device`,
+        `${displayPath(posix.join(path, name))} is not sent, because it is a broken link, a socket or a device`,
       );
       return;
     }
@@ -118,7 +122,7 @@ function walk(
     if (ancestors.includes(real))
       refuse(`the symbolic link ${name} leads to a directory that contains it; remove the link`);
     for (const entry of readdirSync(full).sort()) {
-      const inner = join(name, entry);
+      const inner = posix.join(name, entry);
       if (!SKIPPED.has(entry) && !excluded.includes(inner)) visit(inner, [...ancestors, real]);
     }
   };
@@ -161,7 +165,7 @@ function projectFileFilter(
       name === "" ? isReadable(root) : lstatSync(join(root, name)).uid === uid;
     return { keeps, reason: "another user owns such files" };
   }
-  const files = new Set(names.map((name) => relative(root, resolve(directory, name))));
+  const files = new Set(names.map((name) => withSlashes(relative(root, resolve(directory, name)))));
   const parents = new Set([...files].flatMap(parentsOf));
   return {
     // git lists a link to a directory as one entry, which stands for everything below it.

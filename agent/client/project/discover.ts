@@ -4,7 +4,7 @@
  * Source: compose-go, cli/options.go; the Docker Compose manual, "Pre-defined environment variables".
  */
 import { existsSync } from "node:fs";
-import { basename, dirname, join, resolve } from "node:path";
+import { basename, delimiter, dirname, join, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { parseEnvFile } from "../../stacks/compose/env-file.ts";
 import { type ComposeFile, type Lookup, lookupIn } from "../../stacks/compose/model.ts";
@@ -80,7 +80,7 @@ export function discover(options: ProjectOptions): Discovered {
   addVariables(envFiles.map((path) => resolve(cwd, path)));
   addDefault(start);
   if (files.length === 0)
-    files = listIn(env("COMPOSE_FILE"), env("COMPOSE_PATH_SEPARATOR") || ":").map(absolute);
+    files = listIn(env("COMPOSE_FILE"), env("COMPOSE_PATH_SEPARATOR") || delimiter).map(absolute);
   if (files.length === 0) files = defaultFiles(start, warnings);
   const directory = directoryOf(files);
   if (directory !== start) addDefault(directory);

@@ -12,9 +12,10 @@ import { projectToModel } from "../../stacks/compose/compose.ts";
 import type { Lookup, ProjectPath } from "../../stacks/compose/model.ts";
 import { isRemote } from "../../stacks/compose/project-paths.ts";
 import { newReport, throwProblems } from "../../stacks/compose/report.ts";
+import { withSlashes } from "../client-os.ts";
 import { bindSources, isInside } from "./bind-sources.ts";
 import { discover, projectName, type ProjectOptions, STANDARD_INPUT } from "./discover.ts";
-import { isFile, localPath, readBytes, readText } from "./read-file.ts";
+import { isFile, localPath, readBytes, readText, STDIN_PATH } from "./read-file.ts";
 
 export type Project = {
   name: string;
@@ -39,8 +40,8 @@ export function loadProject(options: ProjectOptions): Project {
   }
   const files = found.files.map((path) =>
     path === STANDARD_INPUT
-      ? { name: "standard input", text: readText("/dev/stdin") }
-      : { name: relative(directory, path), text: readText(path) },
+      ? { name: "standard input", text: readText(STDIN_PATH) }
+      : { name: withSlashes(relative(directory, path)), text: readText(path) },
   );
   const name = projectName(options.name, found, files);
   const builtIn = new Map([

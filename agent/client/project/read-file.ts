@@ -4,13 +4,20 @@ import { homedir } from "node:os";
 import { resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
+import { IS_WINDOWS } from "../client-os.ts";
 
 /** No request can hold a larger file. The limit also ends the reading of a device or pipe that has no end. */
 const FILE_BYTES_MAX = 16 * 1024 * 1024;
 
+/** The functions of this file also accept this path on Windows, which has no such file. */
+export const STDIN_PATH = "/dev/stdin";
+
 /** Resolves a path from a Compose file, in which `~` is the user's home directory. */
 export function localPath(directory: string, path: string): string {
-  return resolve(directory, path.replace(/^~(?=\/|$)/, homedir()));
+  return resolve(
+    directory,
+    path.replace(/^~(?=\/|$)/, () => homedir()),
+  );
 }
 
 export function isFile(path: string): boolean {
@@ -26,7 +33,7 @@ export function readBytes(path: string): Buffer {
   const chunks: Buffer[] = [];
   let descriptor: number | undefined;
   try {
-    descriptor = openSync(path, "r");
+    descriptor = IS_WINDOWS && path === STDIN_PATH ? 0 : openSync(path, "r");
     for (let size = 0; size <= FILE_BYTES_MAX; ) {
       const chunk = Buffer.allocUnsafe(64 * 1024);
       const count = readSync(descriptor, chunk);
@@ -37,7 +44,7 @@ export function readBytes(path: string): Buffer {
   } catch (error) {
     throw new ClusterError("invalid-argument", `Cannot read ${path}: ${String(error)}`);
   } finally {
-    if (descriptor !== undefined) closeSync(descriptor);
+    if (descriptor !== undefined && descriptor !== 0) closeSync(descriptor);
   }
   throw new ClusterError(
     "invalid-argument",

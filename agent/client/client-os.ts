@@ -1,0 +1,19 @@
+/** The differences between the client's operating systems. Hosts run Linux; clients also run macOS and Windows. */
+import { platform } from "node:os";
+import { sep } from "node:path";
+
+export const IS_LINUX = platform() === "linux";
+export const IS_WINDOWS = platform() === "win32";
+
+/** The advice for a command that reached no cluster. Only a Linux machine can have an agent of its own. */
+export const SELECT_CLUSTER_HINT = `Select a cluster with -H ssh://USER@HOST, DOCKER_HOST or a Docker context ("shoal help install")`;
+
+/** Converts a local relative path to the form that Compose files and the cluster use. */
+export function withSlashes(path: string): string {
+  return path.replaceAll(sep, "/");
+}
+
+/** Returns a file's permissions. Windows has no execute bit, so there every file is executable, as in Docker's CLI. */
+export function permissionsOf({ mode }: { mode: number }): number {
+  return IS_WINDOWS ? (mode & 0o755) | 0o111 : mode & 0o7777;
+}
