@@ -20,6 +20,16 @@ for tool in iptables iptables-restore iptables-save ip6tables ip6tables-restore 
   ln -s /usr/sbin/xtables-legacy-multi /run/bin/$tool
 done
 export PATH=/run/bin:$PATH XTABLES_LOCKFILE=/run/xtables.lock TMPDIR=/run/tmp
+if [ -n "${HAS_LAB:-}" ]; then
+  mount -t cgroup2 cgroup2 /sys/fs/cgroup
+  # hostfs cannot be an overlay's upper layer. The lab cannot be under /run either, which each of its hosts replaces.
+  mount -t tmpfs -o size=75% tmpfs /mnt
+  export SHOAL_LAB_DIR=/mnt/lab
+  # For the same reason, the lab's hosts do not see /run/bin.
+  mount --bind /usr/sbin/xtables-legacy-multi /usr/sbin/xtables-nft-multi
+  # The engine runs the real modprobe, which does not find these modules.
+  for module in ip_tables ip6_tables overlay br_netfilter vxlan ip_vs ip_vs_rr xt_ipvs; do modprobe $module; done
+fi
 # shellcheck source=/dev/null
 . "$PAYLOAD" || true
 echo "UML DONE"

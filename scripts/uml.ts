@@ -25,6 +25,8 @@ const KERNEL = "linux.uml";
 const MODULES = "/usr/lib/uml/modules";
 /** The guest's memory size. It is backed by a sparse file in TMPDIR. */
 const MEMORY = "1500M";
+/** A lab keeps its engines' images and its agents' binaries in the guest's memory. */
+const LAB_MEMORY = "4000M";
 /** The memory file must be on a tmpfs that allows execution, which /tmp may not be. */
 const MEMORY_DIR = "/dev/shm";
 const DONE = "UML DONE";
@@ -34,6 +36,8 @@ export type UmlOptions = {
   timeoutMs: number;
   cwd?: string;
   env?: Record<string, string>;
+  /** Prepares the guest for a lab with Docker Engines (`lab/lab.ts`). */
+  hasLab?: boolean;
 };
 export type UmlResult = {
   code: number | undefined;
@@ -69,7 +73,7 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
   const child = Bun.spawn(
     [
       KERNEL,
-      `mem=${MEMORY}`,
+      `mem=${options.hasLab ? LAB_MEMORY : MEMORY}`,
       "root=/dev/root",
       "rootfstype=hostfs",
       "rootflags=/",
@@ -80,6 +84,7 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
       `umid=shoal${process.pid}-${performance.now().toFixed(0)}`,
       `init=${join(import.meta.dir, "uml-init.sh")}`,
       `PAYLOAD=${join(dir, "payload.sh")}`,
+      ...(options.hasLab ? ["HAS_LAB=1"] : []),
     ],
     {
       stdin: "ignore",

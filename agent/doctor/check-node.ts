@@ -18,6 +18,7 @@ import { isReached, type NodeFacts, type PeerFact, type TcpOutcome } from "./fac
 import { checkFirewalld } from "./firewalld.ts";
 import { checkPolicyRouting } from "./policy-routing.ts";
 import { error, listNames, ok, warning } from "./report.ts";
+import { checkSwarm } from "./swarm.ts";
 import { PINGS_MAX } from "./targets.ts";
 
 const CONNTRACK_WARNING = 0.8;
@@ -25,6 +26,7 @@ const CONNTRACK_ERROR = 0.95;
 
 export function checkNode(facts: NodeFacts): NetFinding[] {
   return [
+    ...checkSwarm(facts),
     ...checkMesh(facts),
     ...checkTunnels(facts),
     ...checkEncryption(facts),
@@ -620,8 +622,10 @@ export function checkFirewall({ firewall, self }: NodeFacts): NetFinding[] {
 }
 
 /** Reports host processes that listen on a port that a service publishes. */
-export function checkListeners({ listeners }: NodeFacts): NetFinding[] {
-  return listeners.map(({ port, service, process }) =>
+export function checkListeners({ listeners, swarm }: NodeFacts): NetFinding[] {
+  // The mesh leaves Swarm's ports to Swarm, and the mesh check reports them.
+  const shadowed = listeners.filter(({ port }) => !swarm?.ports.includes(`${port}/tcp`));
+  return shadowed.map(({ port, service, process }) =>
     error(
       "listeners",
       `${port}/tcp`,

@@ -166,6 +166,12 @@ export type NodeFacts = {
   firewalld?: FirewalldZone[] | "timeout";
   /** Absent if no other software has a policy routing rule ahead of shoal's. */
   policyRouting?: PolicyRoutingFact;
+  /** Present if the engine is also in a Docker Swarm. `ports` are its published ports, such as `80/tcp`. */
+  swarm?: {
+    dataPathPort: number;
+    ports: string[];
+    sharedVolumes: { volume: string; task: string; container: string }[];
+  };
   /** Host processes that listen on a published port. */
   listeners: { port: number; service: string; process: string }[];
 };

@@ -180,21 +180,23 @@ export async function gatherFacts(options: GatherOptions): Promise<NodeFacts> {
   };
 }
 
-/** Reads the rules of the Docker Engine, firewalld and VPNs. */
+/** Reads the rules of the Docker Engine, firewalld and VPNs, and the state of Docker Swarm. */
 async function gatherOtherSoftware(
   probes: Probes,
   table: MeshTable,
   inTime: ReturnType<typeof createDeadline>,
-): Promise<Pick<NodeFacts, "engineRules" | "firewalld" | "policyRouting">> {
-  const [engineRules, firewalld, policyRouting] = await Promise.all([
+): Promise<Pick<NodeFacts, "engineRules" | "firewalld" | "policyRouting" | "swarm">> {
+  const [engineRules, firewalld, policyRouting, swarm] = await Promise.all([
     inTime(confirmedEngineRules(probes)),
     inTime(probes.firewalld().then((zones) => (zones ? { firewalld: zones } : {}))),
     inTime(probes.policyRouting(table)),
+    inTime(probes.swarm()),
   ]);
   return {
     ...(engineRules ? { engineRules } : {}),
     ...(firewalld ?? { firewalld: "timeout" as const }),
     ...(policyRouting ? { policyRouting } : {}),
+    ...(swarm ? { swarm } : {}),
   };
 }
 

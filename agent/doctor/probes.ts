@@ -18,6 +18,7 @@ import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts"
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
 import { parseDnsOutcome, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
+import { readSwarm } from "./swarm.ts";
 
 export type DnsQuestion = { type: "A" | "PTR"; name: string };
 
@@ -40,6 +41,7 @@ export type Probes = {
   engineRules(): Promise<NodeFacts["engineRules"]>;
   firewalld(): Promise<NodeFacts["firewalld"]>;
   policyRouting(table: MeshTable): Promise<NodeFacts["policyRouting"]>;
+  swarm(): Promise<NodeFacts["swarm"]>;
   /** Returns the host's listening TCP ports, each with its socket's inode. */
   listeners(): Promise<{ port: number; inode: string }[]>;
   /** Maps socket inodes to the processes that own them. */
@@ -68,6 +70,7 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
       const options = ["-n", "-M", "do", "-c", "1", "-W", seconds, "-w", seconds, "-s", size];
       return readPing(await run(["ping", ...options, address]));
     },
+    swarm: () => readSwarm(createEngine(options.engineSocket)),
     dns: askDns,
     dnsOf: async ({ gateway }, { container, name }, timeoutMs) => {
       const pid = await pidOf(options.engineSocket, container, timeoutMs);

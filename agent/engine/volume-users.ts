@@ -4,6 +4,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { TASK_ID_LABEL } from "../host/engine-labels.ts";
 import { checkShape } from "../host/shape.ts";
 import type { Engine } from "./client.ts";
+import { isSwarmTask } from "./swarm.ts";
 
 const containersSchema = z.array(
   z.object({ Names: z.array(z.string()), Labels: z.record(z.string(), z.string()).nullish() }),
@@ -24,8 +25,15 @@ export async function requireUnmounted(
     .map(({ Names, Labels }) => ({
       name: Names[0]?.slice(1),
       isTask: Labels?.[TASK_ID_LABEL] !== undefined,
+      isSwarms: isSwarmTask(Labels),
     }))
     .filter((container) => container.name !== except);
+  if (containers.some(({ isSwarms }) => isSwarms)) {
+    throw new ClusterError(
+      "failed-precondition",
+      `a Docker Swarm task uses volume ${name}: move its stack with "shoal import" first`,
+    );
+  }
   if (containers.some(({ isTask }) => !isTask)) {
     // Only administrators may see standalone containers, so the message does not name it.
     throw new ClusterError(

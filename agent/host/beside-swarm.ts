@@ -22,3 +22,8 @@ export const BESIDE_SWARM_FLAGS: readonly string[] = [
 /** Every message that suggests leaving Swarm includes this warning. */
 export const LEAVING_SWARM_WARNING =
   'Leaving Swarm permanently deletes its secrets, configs and service definitions, so move them first with "shoal import" (shoal help migration)';
+
+/** Explains why a service cannot use one of Swarm's networks. */
+export function swarmNetworkText(name: string): string {
+  return `network ${name} belongs to the Docker Swarm on this host, and shoal's services cannot use it: move its stacks with "shoal import", or create the network in this cluster with "docker network create --driver overlay"`;
+}

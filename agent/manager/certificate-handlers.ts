@@ -12,6 +12,7 @@ import { parseJoinToken, tokenSecretsEqual } from "../../net/pki/join-token.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
 import type { Logger } from "../host/logger.ts";
+import { checkClusterBesideSwarm } from "../host/swarm-collisions.ts";
 import type { SignCertificate } from "../sealing/certificate-signer.ts";
 import { openTokens } from "../sealing/cluster-secrets.ts";
 import type { Vault } from "../sealing/vault.ts";
@@ -46,6 +47,7 @@ export function certificateHandlers(options: {
       const role = roleOfToken(vault, cluster, params.token);
       const { level, peer } = connection;
       rejectOldJoiner(level, cluster);
+      if (params.swarm) checkClusterBesideSwarm("join", params.swarm, cluster);
       if (role === "manager") await probeJoiner(connection, options.callers.requireLeader);
       const nodeId = newId(options.random);
       const certificatePem = await sign(cluster, { csrPem: params.csrPem, nodeId, role });

@@ -2,12 +2,10 @@
  * Improves the "address in use" error for the manager port in one case: someone ran `docker swarm init` directly
  * against the Docker Engine, and the engine's built-in swarm now holds the port.
  */
-import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { createEngine } from "../engine/client.ts";
+import { isInSwarm } from "../engine/swarm.ts";
 import { BESIDE_SWARM, LEAVING_SWARM_WARNING } from "../host/beside-swarm.ts";
-
-const infoSchema = z.object({ Swarm: z.object({ LocalNodeState: z.string() }) });
 
 /**
  * Explains an "address in use" error if the engine's own swarm mode holds the port, and says how to fix it. Returns
@@ -18,8 +16,7 @@ export async function explainTakenPort(error: unknown, engineSocket: string): Pr
   const info = await createEngine(engineSocket, () => Date.now())
     .getJson("/info")
     .catch(() => undefined);
-  const state = infoSchema.safeParse(info).data?.Swarm.LocalNodeState ?? "inactive";
-  if (state === "inactive") return error;
+  if (!isInSwarm(info)) return error;
   return new ClusterError(
     error.code,
     `${error.message}. The port is in use because this host's Docker Engine is in Docker's built-in swarm mode. To run shoal beside that Swarm, create the cluster or join it with --listen-addr 0.0.0.0:${BESIDE_SWARM.controlPort}. ${LEAVING_SWARM_WARNING}`,

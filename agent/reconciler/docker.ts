@@ -16,6 +16,7 @@ import {
 } from "../engine/dockerode.ts";
 import { unlessStatus } from "../engine/errors.ts";
 import { firewallProblem } from "../engine/firewall.ts";
+import { isInSwarm, isSwarmTask } from "../engine/swarm.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
 import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
@@ -45,6 +46,8 @@ export type EngineInfo = {
   hasContainerdStore?: boolean;
   /** True if containers keep running while the engine is down. */
   hasLiveRestore?: boolean;
+  /** True if the engine's own Swarm mode is on. */
+  isInSwarm?: boolean;
   isolation?: EngineIsolation;
   /**
    * A description of the problem and its fix, if the engine's firewall blocks overlay traffic (../engine/firewall.ts).
@@ -81,6 +84,8 @@ export type EngineEvent = {
   isOfEngine?: boolean;
   /** True when a volume was created or removed. */
   isOfVolume?: boolean;
+  /** True for the events of Docker Swarm's containers and networks. */
+  isOfSwarm?: boolean;
 };
 
 export type Docker = {
@@ -332,6 +337,7 @@ function engineInfo(info: RawInfo): EngineInfo {
     cpuCount: info.NCPU ?? 0,
     memoryBytes: info.MemTotal ?? 0,
     ...(info.LiveRestoreEnabled ? { hasLiveRestore: true } : {}),
+    ...(isInSwarm(info) ? { isInSwarm: true } : {}),
     ...(info.DockerRootDir ? { dataDir: info.DockerRootDir } : {}),
     // This DriverStatus entry identifies the containerd image store. Source: moby, daemon/containerd/service.go.
     ...(JSON.stringify(info.DriverStatus ?? []).includes('"io.containerd.snapshotter.v1"')
@@ -420,8 +426,9 @@ function parseEvent(line: string): EngineEvent | undefined {
       // The fields of the Engine API's EventMessage that shoal uses.
       Type?: string;
       Action?: string;
+      scope?: string;
       timeNano?: number;
-      Actor?: { ID?: string; Attributes?: { container?: string; exitCode?: string } };
+      Actor?: { ID?: string; Attributes?: Record<string, string> };
     };
     // Ignore exec events: every health check causes three, and they do not change the container's state.
     if (event.Action?.startsWith("exec_")) return undefined;
@@ -430,7 +437,12 @@ function parseEvent(line: string): EngineEvent | undefined {
       return isChange ? { isOfVolume: true } : undefined;
     }
     // Connect and disconnect events name the container in an attribute. Other network events have no container.
-    const { container, exitCode } = event.Actor?.Attributes ?? {};
+    const attributes = event.Actor?.Attributes ?? {};
+    const { container, exitCode, type: driver } = attributes;
+    const isOfSwarm =
+      event.Type === "container"
+        ? isSwarmTask(attributes)
+        : event.scope === "swarm" || driver === "overlay";
     const containerId = event.Type === "container" ? event.Actor?.ID : container;
     const hasEnded = event.Action === "die" && exitCode !== undefined;
     const finishedAtMs = Math.floor((event.timeNano ?? 0) / 1e6);
@@ -440,6 +452,7 @@ function parseEvent(line: string): EngineEvent | undefined {
       ...(containerId ? { containerId } : {}),
       ...(hasEnded ? { end: { exitCode: Number(exitCode), finishedAtMs } } : {}),
       ...(isGone ? { isGone } : {}),
+      ...(isOfSwarm ? { isOfSwarm } : {}),
       ...(event.Action === "kill" ? { isSignal: true } : {}),
     };
   } catch (error) {

@@ -58,6 +58,8 @@ export type EngineLink = {
   hasStopped(): boolean;
   /** Returns the engine's last known live-restore setting, or true if it is unknown. */
   hasLiveRestore(): boolean;
+  /** Returns true if the engine's own Swarm mode was on when the engine was last described. */
+  isInSwarm(): boolean;
   close(): void;
 };
 
@@ -70,6 +72,8 @@ export function createEngineLink(options: {
   output(output: ReconcilerOutput): void;
   /** Called when a container, a network or the engine has changed. */
   onEvent(): void;
+  /** Called when a container or a network of Docker Swarm has changed. */
+  onSwarmEvent?(): void;
 }): EngineLink {
   const { docker, probes, store, observer, nowMs, output, onEvent } = options;
   let events: { close(): void } | undefined;
@@ -82,6 +86,7 @@ export function createEngineLink(options: {
   let lastDescriptionJson: string | undefined;
   let describedAtMs = 0;
   let isDescriptionDue = false;
+  let isInSwarm = false;
 
   const storeEngineInfo = (info: EngineInfo) => {
     const snapshot = {
@@ -111,14 +116,15 @@ export function createEngineLink(options: {
       hasContainerdStore,
       isolation: info.isolation ?? {},
     };
-    ({ dataDir } = info);
+    ({ dataDir, isInSwarm = false } = info);
     const description = storeEngineInfo(info);
     if (recordDescription(description)) output({ type: "description-changed", description });
   };
   const open = async () => {
     // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
-      onEvent: ({ containerId, end, isGone, isOfEngine, isOfVolume, isSignal }) => {
+      onEvent: ({ containerId, end, isGone, isOfEngine, isOfSwarm, isOfVolume, isSignal }) => {
+        if (isOfSwarm) options.onSwarmEvent?.();
         if (isOfVolume) return output({ type: "volumes-changed" });
         if (containerId && isSignal) observer.noteSignal(containerId);
         if (containerId && end) observer.noteEnd(containerId, end);
@@ -205,6 +211,7 @@ export function createEngineLink(options: {
     probe: health.probe,
     hasStopped: () => hasStreamEnded || health.outage()?.reason === "unreachable",
     hasLiveRestore: () => store.engine()?.hasLiveRestore ?? true,
+    isInSwarm: () => isInSwarm,
     close: () => {
       isClosed = true;
       health.stop();

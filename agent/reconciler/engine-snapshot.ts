@@ -4,6 +4,7 @@
  * snapshot.
  */
 import type { UnixMs } from "../../core/ids.ts";
+import { WAITING_FOR_SWARM } from "../../core/objects/swarm-conflict.ts";
 import { taskName } from "../../core/objects/task.ts";
 import type { EngineLink } from "./engine-link.ts";
 import type { ExecuteDeps } from "./execute.ts";
@@ -20,6 +21,7 @@ import {
 } from "./plugins.ts";
 import { createPortWatch } from "./port-watch.ts";
 import type { FinishedStep, StepRunner } from "./step-runner.ts";
+import type { SwarmWatch } from "./swarm-watch.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep } from "./task-step.ts";
 import type { DesiredSet } from "./desired-set.ts";
@@ -57,8 +59,9 @@ export function createEngineSnapshot(options: {
   steps: StepRunner;
   records: TaskRecords;
   networks: NetworkChanges;
+  swarmWatch: SwarmWatch;
 }): EngineSnapshot {
-  const { io, set, engine, observer, steps, records, networks } = options;
+  const { io, set, engine, observer, steps, records, networks, swarmWatch } = options;
   const portWatch = createPortWatch(io.readOpenPorts);
   let resyncedAtMs = 0;
   let last: Observed = { containers: new Map(), networks: new Map() };
@@ -90,6 +93,8 @@ export function createEngineSnapshot(options: {
     plugins = hasNone ? [] : ((await io.plugins?.list()) ?? []);
     return observation;
   };
+  const isTaskWaiting = () =>
+    records.all.values().some(({ status }) => status.err?.startsWith(WAITING_FOR_SWARM));
   const recordFinishedStep = (ended: FinishedStep) => {
     const { taskId, outcome } = ended;
     const isKnown = set.now().tasks.has(taskId) || last.containers.has(taskId);
@@ -111,8 +116,10 @@ export function createEngineSnapshot(options: {
     refresh: async (clusterId) => {
       const ended = steps.takeEnded();
       let observation: Observation;
+      let swarm: Awaited<ReturnType<SwarmWatch["refresh"]>>;
       try {
         observation = await observe(clusterId, ended);
+        swarm = await swarmWatch.refresh({ isInSwarm: engine.isInSwarm(), isTaskWaiting });
       } catch (error) {
         steps.requeueEnded(ended);
         throw error;
@@ -125,8 +132,11 @@ export function createEngineSnapshot(options: {
       if ([...last.networks.keys()].some(isGone)) steps.resetPrepareBackoff();
       const containers = withPlugins(observation.containers);
       const polled = portWatch.poll(containers, set.now().tasks, records.all, io.nowMs());
-      last = { networks: observation.networks, containers: polled.containers };
-      return { unansweredTaskIds: observation.unansweredTaskIds, wakeAtMs: polled.wakeAtMs };
+      last = { networks: observation.networks, containers: polled.containers, swarm: swarm?.usage };
+      const wakeAtMs = swarm
+        ? Math.min(swarm.wakeAtMs, polled.wakeAtMs ?? Infinity)
+        : polled.wakeAtMs;
+      return { unansweredTaskIds: observation.unansweredTaskIds, wakeAtMs };
     },
     seen: () => last,
     pluginOf: (step) => {

@@ -281,6 +281,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
   const finishedAtMs = timeMs(state.FinishedAt);
   const health = healthOf(details);
   const isRunning = state.Running || state.Restarting;
+  const volumes = (details.Mounts ?? []).flatMap(({ Name }) => Name || []);
   return {
     id: details.Id,
     taskId,
@@ -299,6 +300,7 @@ export function observedContainer(details: ContainerDetails, taskId: string): Ob
     ...(finishedAtMs === undefined || isRunning ? {} : { finishedAtMs }),
     ...(health ? { health } : {}),
     dockerNetworks: Object.keys(details.NetworkSettings.Networks ?? {}).sort(),
+    ...(volumes.length > 0 ? { volumes } : {}),
     hostPorts: hostPorts(details, config.ExposedPorts),
   };
 }

@@ -1,6 +1,7 @@
 /** The observed state of the engine's containers and networks, in the form used by the task state machine. */
 import type { UnixMs } from "../../core/ids.ts";
 import type { TaskStatus } from "../../core/objects/task.ts";
+import type { SwarmUsage } from "./swarm-watch.ts";
 
 export type ObservedContainer = {
   id: string;
@@ -25,6 +26,8 @@ export type ObservedContainer = {
   health?: "starting" | "healthy" | "unhealthy";
   /** The names of the engine networks that the container is attached to. */
   dockerNetworks: string[];
+  /** The names of the mounted volumes. Absent if there are none. */
+  volumes?: string[];
   /** The host-mode ports that are currently bound. */
   hostPorts: NonNullable<TaskStatus["ports"]>;
   /** The ports that the container listens on (open-ports.ts). Absent if they were not checked, or could not be read. */
@@ -50,4 +53,6 @@ export type Observed = {
   containers: ReadonlyMap<string, ObservedContainer>;
   /** The engine networks, by the ID of the cluster network that they implement. */
   networks: ReadonlyMap<string, ObservedNetwork>;
+  /** Present if the engine is also in a Docker Swarm. */
+  swarm?: SwarmUsage | undefined;
 };

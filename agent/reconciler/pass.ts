@@ -20,6 +20,7 @@ import type { ProcessWatch } from "./process-watch.ts";
 import { createRebootDetector } from "./reboot-detection.ts";
 import type { RemoteTask } from "./start-order.ts";
 import type { StepRunner } from "./step-runner.ts";
+import { withIngressBridgeName } from "./swarm-guard.ts";
 import type { TaskRecords } from "./task-records.ts";
 import type { EngineStep, TaskStep } from "./task-step.ts";
 import type { HostShutdown } from "./host-shutdown.ts";
@@ -69,6 +70,11 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
   const detectReboot = io.isFirstSinceBoot ? createRebootDetector(records) : undefined;
   let networkLastUsedMs = new Map<string, UnixMs>();
 
+  const desiredState = () => {
+    const desired = set.now();
+    return { ...desired, networks: withIngressBridgeName(desired.networks, snapshot.seen()) };
+  };
+
   /** @throws {ClusterError} if the engine's state cannot be read. */
   const pass = async (): Promise<UnixMs | undefined> => {
     const clusterId = set.now().settings?.clusterId;
@@ -88,7 +94,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     unansweredTaskIds: ReadonlySet<string>,
   ): UnixMs | undefined => {
     const skippedTaskIds = () => steps.busyTaskIds().union(unansweredTaskIds);
-    const desired = set.now();
+    const desired = desiredState();
     // Ignore the containers of unknown tasks until a manager has sent the full list of assignments, because those tasks
     // may still be assigned to this node.
     const containers = store.hasCompleteSet()
@@ -100,7 +106,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       records: records.all,
       attempts: steps.attempts,
       busyTaskIds: skippedTaskIds(),
-      observed: { containers, networks: seen.networks },
+      observed: { containers, networks: seen.networks, swarm: seen.swarm },
       dockerNetworkName,
       attachedNetworkIds: new Set(set.attachedNetworks().values()),
       nowMs: nowMs(),
@@ -185,7 +191,7 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
       return executeStep(io, {
         step,
         plugin: snapshot.pluginOf(step),
-        desired: set.now(),
+        desired: desiredState(),
         platform: engine.platform(),
         container: snapshot.seen().containers.get(step.taskId),
         signal,

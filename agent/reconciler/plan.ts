@@ -15,6 +15,7 @@ import { conflictsWithNetwork } from "./networks.ts";
 import type { Observed } from "./observed.ts";
 import { isTurnOf, jobReports, type PeerJobs } from "./standby-runs.ts";
 import { heldUntilMs, type RemoteTask } from "./start-order.ts";
+import { guardStep } from "./swarm-guard.ts";
 import {
   type Attempt,
   currentRecord,
@@ -67,13 +68,16 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
     const task = tasks.get(id);
     const wantedDockerNetworks = task ? dockerNetworksOf(task, input) : [];
     const stopAtMs = task && offlineStopAtMs(task, input);
-    const { step, wakeAtMs } = stepTask(id, {
+    const record = records.get(id);
+    const container = observed.containers.get(id);
+    const missingDockerNetworks = wantedDockerNetworks.filter((name) => !present.has(name));
+    const { step: planned, wakeAtMs } = stepTask(id, {
       task,
-      record: records.get(id),
-      container: observed.containers.get(id),
+      record,
+      container,
       attempt: input.attempts.get(id),
       wantedDockerNetworks,
-      missingDockerNetworks: wantedDockerNetworks.filter((name) => !present.has(name)),
+      missingDockerNetworks,
       nowMs: input.nowMs,
       aheadMs: input.aheadMs,
       aloneFromMs: input.aloneFromMs,
@@ -82,6 +86,10 @@ export function planTasks(input: PlanInput): ReconcilerPlan {
       isStandbyTurn: task && ownJobs && isTurnOf(task, ownJobs, input.peerJobs ?? new Map()),
       heldUntilMs: task && heldAfterBoot(task, input),
     });
+    const { swarm } = observed;
+    const step = task
+      ? guardStep(planned, { task, record, container, missingDockerNetworks, swarm })
+      : planned;
     // Delay the start while another container of the same slot is running. No timer is needed, because that
     // container's exit wakes the reconciler.
     const isHeld = task !== undefined && step?.type === "start" && isSlotTaken(task, input);
@@ -145,7 +153,7 @@ function dockerNetworksOf(task: Task, input: PlanInput): string[] {
 /**
  * How long the bridge of an unused overlay network is kept, because a replacement task usually needs it again soon. A
  * network with a local driver is removed at once, because it may occupy a resource that another network needs, such as
- * a macvlan's parent device.
+ * a macvlan's parent device. So is a network that was removed from the cluster.
  */
 export const NETWORK_LINGER_MS = 30_000;
 
@@ -173,7 +181,7 @@ export function planNetworks(
     // Keep the networks of a cron job's standby task even after it exits. Its container is started again for each run,
     // and refers to the networks by their engine IDs.
     if (isDesired && (task.standby || !isTaskDead(status.state))) {
-      for (const id of managedNetworkIds(task, input.networks)) used.add(id);
+      for (const { networkId } of task.networks ?? []) used.add(networkId);
     }
   }
   // Also keep the networks of containers that are being stopped. The engine releases their endpoints only at the end of
@@ -194,7 +202,8 @@ export function planNetworks(
   const conflictingIds = new Set<string>();
   for (const id of used) {
     const network = input.networks.get(id);
-    if (!network || observed.networks.has(id)) continue;
+    if (!network || network.predefined || observed.networks.has(id)) continue;
+    if (observed.swarm?.networkNames.has(input.dockerNetworkName(network))) continue;
     const conflicting = [...observed.networks.values()].filter((other) =>
       conflictsWithNetwork(other, network),
     );
@@ -205,7 +214,8 @@ export function planNetworks(
     const lastMs = used.has(id) ? nowMs : (input.lastUsedMs.get(id) ?? nowMs);
     plan.lastUsedMs.set(id, lastMs);
     if (used.has(id)) continue;
-    const dueMs = lastMs + (isLocal || conflictingIds.has(id) ? 0 : NETWORK_LINGER_MS);
+    const mayLinger = !isLocal && !conflictingIds.has(id) && input.networks.has(id);
+    const dueMs = lastMs + (mayLinger ? NETWORK_LINGER_MS : 0);
     if (dueMs <= nowMs) plan.remove.push(id);
     else plan.wakeAtMs = Math.min(dueMs, plan.wakeAtMs ?? dueMs);
   }

@@ -130,6 +130,8 @@ export type ReconcilerOutput =
    * sets sysctls on their bridges.
    */
   | { type: "networks-present"; networkIds: string[] }
+  /** Lists the ports that a Docker Swarm on this host publishes, such as `80/tcp`. The mesh leaves them to Swarm. */
+  | { type: "swarm-ports"; ports: string[] }
   /** The engine failed to create or remove a network. The reconciler retries, and the main thread logs the error. */
   | { type: "network-failed"; networkId: string; message: string }
   /**

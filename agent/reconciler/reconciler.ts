@@ -37,6 +37,7 @@ import { startProcessWatch } from "./process-watch.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import type { RemoteTask } from "./start-order.ts";
 import { createStepRunner } from "./step-runner.ts";
+import { createSwarmWatch, type SwarmReader } from "./swarm-watch.ts";
 import { createTaskRecords } from "./task-records.ts";
 import type { TaskRecord } from "./task-step.ts";
 import { createDesiredSet } from "./desired-set.ts";
@@ -46,6 +47,8 @@ export type ReconcilerDeps = ExecuteDeps & {
   /** Returns the listening ports in the process's network namespace, or `undefined` if they cannot be read. */
   readOpenPorts(pid: number): string[] | undefined;
   probes: LivenessProbes;
+  /** Reads the state of the engine's own Swarm mode. If absent, Swarm is ignored. */
+  swarm?: SwarmReader;
   store: LocalStore;
   /** True if the host has rebooted since a reconciler last ran. */
   isFirstSinceBoot?: boolean;
@@ -119,6 +122,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     isKnown: (taskId, containerId) => records.all.get(taskId)?.status.container?.id === containerId,
     onLateAnswer: wake,
   });
+  const swarmWatch = createSwarmWatch({ reader: deps.swarm, nowMs, output });
   const engine = createEngineLink({
     docker,
     probes,
@@ -127,6 +131,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     nowMs,
     output,
     onEvent: wake,
+    onSwarmEvent: swarmWatch.markStale,
   });
   const steps = createStepRunner({ nowMs, onEnd: wake });
   const networks = createNetworkChanges({
@@ -138,7 +143,7 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     },
   });
   const shared = { set, records, engine, steps, networks };
-  const snapshot = createEngineSnapshot({ ...shared, io: deps, observer });
+  const snapshot = createEngineSnapshot({ ...shared, io: deps, observer, swarmWatch });
   const offlineMode = createOfflineMode(nowMs);
   const offline = createOfflineReports({
     set,

@@ -4,6 +4,8 @@ import { dirname, join } from "node:path";
 import { assert, unreachable } from "../../core/assert.ts";
 import { serveWorker } from "../../core/threads/worker-server.ts";
 import { mtuOption } from "../../net/mesh/plan/docker-network.ts";
+import { createEngine } from "../engine/client.ts";
+import { listSwarmContainers, listSwarmIngressPorts, listSwarmNetworks } from "../engine/swarm.ts";
 import { readEngineConfig } from "../host/engine-config.ts";
 import { apiSocketsOf } from "./api-socket.ts";
 import { createDocker } from "./docker.ts";
@@ -54,6 +56,7 @@ export function startReconcilerWorker(): void {
           assert(!reconciler, "init must be sent only once");
           const { engineSocket, apiSocket } = input;
           const docker = createDocker(engineSocket);
+          const engine = createEngine(engineSocket);
           images = imageHold.guard(
             createImages(docker, { seed: seeds.seed, loadFromCluster: loads.load }),
           );
@@ -69,6 +72,11 @@ export function startReconcilerWorker(): void {
             store: openLocalStore(input.dir, join(dirname(input.dir), "pki", "journal.key")),
             isFirstSinceBoot: isFirstSinceBoot(BOOT_MARK),
             probes: createLivenessProbes(engineSocket),
+            swarm: {
+              containers: () => listSwarmContainers(engine),
+              networks: () => listSwarmNetworks(engine),
+              ingressPorts: listSwarmIngressPorts,
+            },
             readOpenPorts,
             drainConnections,
             nowMs: () => Date.now(),

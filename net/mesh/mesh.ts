@@ -101,6 +101,8 @@ export type Mesh = {
   /** Signals that the connection to the managers has closed. */
   managersLost(): void;
   networksPresent(networkIds: string[]): void;
+  /** Sets the ports that a Docker Swarm on this host publishes, such as `80/tcp`. This node does not serve them. */
+  swarmPorts(ports: string[]): void;
   status(): MeshStatus;
   /**
    * Returns the number of connections that this node has load-balanced per service since the agent started. The
@@ -220,6 +222,10 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     managersLost: offline.managersLost,
     networksPresent: (networkIds) => {
       reconciler.setPresentNetworks(networkIds);
+      rounds.change();
+    },
+    swarmPorts: (ports) => {
+      reconciler.setSwarmPorts(ports);
       rounds.change();
     },
     status: () => meshStatus(backend.current(), report),

@@ -46,6 +46,8 @@ export type MeshInput =
   | { type: "managers-lost" }
   /** Notification from the task reconciler, listing the overlay networks in the local Docker Engine. */
   | { type: "networks-present"; networkIds: string[] }
+  /** Notification from the task reconciler, listing the ports that a Docker Swarm on this host publishes. */
+  | { type: "swarm-ports"; ports: string[] }
   /**
    * Switches the packet filtering backend without interrupting traffic. The reply is `ready`, with the active backend.
    * If the kernel does not support the new backend, nothing changes and the reply is an `unavailable` error.

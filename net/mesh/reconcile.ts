@@ -16,7 +16,7 @@ import type { Interface } from "./kernel/observe.ts";
 import { differenceOf } from "./plan/lists.ts";
 import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
 import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
-import { createPlanMemory, type MeshPlan, planMesh } from "./plan/plan.ts";
+import { createPlanMemory, type MeshPlan, planMesh, type PlanOptions } from "./plan/plan.ts";
 import type { MeshOutput } from "./protocol.ts";
 import type { Report } from "./report.ts";
 import type { Routing } from "./routing.ts";
@@ -63,6 +63,7 @@ export type Reconciler = {
   reportApplied(mark: number): void;
   /** Sets the overlay networks that exist in the local Docker Engine. */
   setPresentNetworks(networkIds: string[]): void;
+  setSwarmPorts(ports: string[]): void;
   /** Forgets the applied state and closes the DNS listeners. */
   reset(): void;
   stop(): void;
@@ -75,6 +76,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   const announcer = startAnnouncer(namespacePath);
   const planHost = createPlanner(table, deps.features, balance);
   let reportedIds: string[] = [];
+  let swarmPorts: string[] = [];
 
   /**
    * The sequence numbers of the newest update received from the managers, and of the newest update reported as applied.
@@ -120,7 +122,10 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   };
 
   const computePlan = (interfaces: Interface[]) =>
-    planHost(interfaces, reportedIds, backend.current(), encryption.canEncrypt());
+    planHost(interfaces, reportedIds, backend.current(), {
+      canEncrypt: encryption.canEncrypt(),
+      swarmPorts,
+    });
   const applyRound = async () => {
     let interfaces = await routing.interfaces();
     const plan = computePlan(interfaces);
@@ -196,6 +201,9 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     setPresentNetworks: (networkIds) => {
       reportedIds = networkIds;
     },
+    setSwarmPorts: (ports) => {
+      swarmPorts = ports;
+    },
     reset: () => {
       reportedIds = [];
       knownAddresses = [];
@@ -216,7 +224,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
     interfaces: readonly Interface[],
     reportedIds: readonly string[],
     backend: MeshBackend,
-    canEncrypt: boolean,
+    host: Required<Pick<PlanOptions, "canEncrypt" | "swarmPorts">>,
   ): MeshPlan | undefined => {
     const names = new Set(interfaces.map((device) => device.name));
     const present = new Set(reportedIds);
@@ -233,7 +241,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
         device.addresses.some(({ address }) => address === self?.dataPathAddr),
     );
     const planOptions = {
-      canEncrypt,
+      ...host,
       underlayMtu: underlay?.mtu ?? UNDERLAY_MTU_DEFAULT,
       balance,
       hasBrNetfilter: features.hasBrNetfilter,

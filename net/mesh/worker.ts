@@ -50,6 +50,8 @@ export function startMeshWorker(): void {
         return ifRunning((mesh) => mesh.managersLost());
       case "networks-present":
         return ifRunning((mesh) => mesh.networksPresent(input.networkIds));
+      case "swarm-ports":
+        return ifRunning((mesh) => mesh.swarmPorts(input.ports));
       case "status": {
         const mesh = await running();
         return { type: "status", ...mesh.status() };

@@ -44,6 +44,7 @@ import {
   sessionOpen,
   shortText,
   streamRequest,
+  SWARM_SUBNETS_MAX,
   taskStatus,
   text,
 } from "./schemas.ts";
@@ -110,6 +111,13 @@ const PROTOCOL_METHODS = {
       availability: z.enum(["active", "pause", "drain"]),
       hostname: shortText,
       dataPathAddr: shortText,
+      /** Present if the host's engine is in a Docker Swarm. Managers before 0.3.0 ignore it. */
+      swarm: z
+        .object({
+          dataPathPort: z.number().int(),
+          subnets: z.array(shortText).max(SWARM_SUBNETS_MAX),
+        })
+        .optional(),
     }),
     result: returns<{
       nodeId: NodeId;

@@ -363,3 +363,6 @@ function isItem(value: unknown): boolean {
     typeof value.body === "object"
   );
 }
+
+/** The number of Docker Swarm subnets that a joining host may list. */
+export const SWARM_SUBNETS_MAX = 256;

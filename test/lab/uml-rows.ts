@@ -22,8 +22,10 @@ export async function describeUmlTests(options: {
   file: string;
   /** The minimum number of results. Fewer means that the run was aborted. */
   rowsMin: number;
+  /** True if the file creates a lab. */
+  hasLab?: boolean;
 }): Promise<void> {
-  const { title, file, rowsMin } = options;
+  const { title, file, rowsMin, hasLab = false } = options;
   const obstacle = fullOnlyObstacle ?? umlObstacle();
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => {
@@ -40,6 +42,7 @@ export async function describeUmlTests(options: {
       process.execPath,
     ],
     cwd: ROOT,
+    hasLab,
     timeoutMs: RUN_MS,
   });
   const report = uml.read("rows.xml");

@@ -47,6 +47,8 @@ import { renderNetworkServices, renderPeers } from "./network-members.ts";
 import { isVisibleNetwork } from "../authz/stack-scope.ts";
 import { relayResponse } from "../request/pass-on.ts";
 import { splitVersion, versionPrefix } from "../request/paths.ts";
+import { isSwarmNetwork } from "../../engine/swarm.ts";
+import { swarmNetworkText } from "../../host/beside-swarm.ts";
 import { pruneNetworks } from "./prune-networks.ts";
 import { type Json, renderNetwork } from "../../specs/render/render.ts";
 import { networkCreateSchema } from "../../specs/request/spec-schema.ts";
@@ -81,7 +83,10 @@ export const NETWORK_ROUTES = [
       const response = await engine.request(`${versionPrefix(c.req.url)}/networks${query}`);
       // Relay the engine's error for filter values that it rejects.
       if (response.status !== 200) return relayResponse(c, response);
-      const local = checkShape(await response.json(), z.array(engineNetworkSchema));
+      // Docker Swarm's networks are left out, or `docker stack deploy` and `stack rm` would take them for the stack's.
+      const local = checkShape(await response.json(), z.array(engineNetworkSchema)).filter(
+        (network) => !isSwarmNetwork(network),
+      );
       const cluster = await readIfManager(context, (view) =>
         view
           .networks()
@@ -180,6 +185,7 @@ export const NETWORK_ROUTES = [
       const found = await findClusterOrLocalNetwork(context, c.req.param("id"), "");
       if (found.type === "local") {
         requireAdmin("removing a local network");
+        if (isSwarmNetwork(found.network)) throw belongsToSwarm(found.network.Name);
         // If this is the local bridge of a cluster network, only a manager may remove it. On a worker, `read` throws
         // the "not a manager" error.
         if (clusterIdOf(found.network) !== undefined) await deps.read((view) => view.index);
@@ -244,7 +250,7 @@ type Candidate = { ids: string[]; name: string; found: Found };
  *
  * The names `bridge`, `host` and `none` exist in both places. They resolve to the engine's network unless the request
  * has `scope=swarm`. A bridge left over from a removed cluster network is never returned. That bridge is removed when
- * its last container leaves.
+ * its last container leaves. A cluster network hides a Docker Swarm network of the same name, such as `ingress`.
  * @throws {ClusterError} with code `not-found` if no network matches, or `invalid-argument` if several match.
  */
 async function findClusterOrLocalNetwork(
@@ -266,7 +272,14 @@ async function findClusterOrLocalNetwork(
     // With scope=swarm, the lookup works even if the engine is down.
     if (!isSwarmOnly || !(error instanceof ClusterError)) throw error;
   }
-  const engineOnly = local.filter((network) => clusterIdOf(network) === undefined);
+  const isShadowed = (network: EngineNetwork) =>
+    isSwarmNetwork(network) && cluster?.some(({ spec }) => spec.Name === network.Name);
+  const engineOnly = local.filter(
+    (network) => clusterIdOf(network) === undefined && !isShadowed(network),
+  );
+  // The Docker CLI looks up a service's networks with scope=swarm.
+  if (isSwarmOnly && engineOnly.some((network) => network.Name === ref && isSwarmNetwork(network)))
+    throw new ClusterError("not-found", swarmNetworkText(ref));
   const candidates: Candidate[] = (isSwarmOnly ? [] : engineOnly).map((network) => ({
     ids: [network.Id],
     name: network.Name,
@@ -411,7 +424,8 @@ async function refuseLocalName(context: ApiContext, name: string): Promise<void>
     await context.engine.getJson("/networks"),
     z.array(engineNetworkSchema),
   );
-  const taken = networks.find((network) => network.Name === name);
+  // A name that Docker Swarm uses is allowed. The network's tasks wait until Swarm has released it.
+  const taken = networks.find((network) => network.Name === name && !isSwarmNetwork(network));
   if (taken && clusterIdOf(taken) === undefined) throw nameTaken(name);
 }
 
@@ -443,6 +457,13 @@ async function refuseUnknownDriver(context: ApiContext, driver: string): Promise
 
 function notFound(ref: string): ClusterError {
   return new ClusterError("not-found", `network ${ref} not found`);
+}
+
+function belongsToSwarm(name: string): ClusterError {
+  return new ClusterError(
+    "forbidden",
+    `network ${name} belongs to the Docker Swarm on this host: to remove it, use the Docker Engine's own socket`,
+  );
 }
 
 function nameTaken(name: string): ClusterError {

@@ -1,7 +1,7 @@
 /**
  * Serves POST /networks/prune for both cluster networks and local engine networks. Networks in use are safe, because
  * both the cluster and the engine refuse to remove them. Local bridges of cluster networks are never pruned, because a
- * task may be about to use them.
+ * task may be about to use them. Neither are the networks of a Docker Swarm on this host.
  *
  * Source: moby daemon/prune.go (clusterNetworksPrune, localNetworksPrune).
  */
@@ -10,6 +10,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
+import { isInSwarm, isSwarmNetwork } from "../../engine/swarm.ts";
 import { checkShape } from "../../host/shape.ts";
 import { type ApiContext, propose, readIfManager } from "./context.ts";
 import { parseTime } from "./events.ts";
@@ -17,6 +18,8 @@ import { type Filters, matchesLabels, parseFilters } from "../../specs/request/f
 import { relayResponse } from "../request/pass-on.ts";
 
 const FILTERS = ["label", "label!", "until"] as const;
+/** The local bridge through which Swarm's tasks reach the outside. */
+const SWARM_GATEWAY_NETWORK = "docker_gwbridge";
 
 const pruneResponseSchema = z.looseObject({ NetworksDeleted: z.array(z.string()).nullish() });
 const engineNetworkSchema = z.looseObject({
@@ -42,7 +45,9 @@ export async function pruneNetworks(context: ApiContext, c: Context): Promise<Re
     createdAtMs <= untilMs && matchesPruneLabels(filters, labels);
   const cluster = await pruneCluster(context, shouldPrune);
   let local: string[];
-  if (filters.has("label!")) local = await removeUnused(context, shouldPrune);
+  // On a Swarm manager, the engine's prune also removes Swarm's unused networks.
+  if (filters.has("label!") || isInSwarm(await context.engine.getJson("/info")))
+    local = await removeUnused(context, shouldPrune);
   else {
     const response = await pruneEngine(context, engineFilters);
     if (response.status !== 200) return relayResponse(c, response);
@@ -109,7 +114,9 @@ async function removeUnused(context: ApiContext, shouldPrune: PrunePredicate): P
     z.array(engineNetworkSchema),
   );
   const removed: string[] = [];
-  for (const { Id, Name, Created, ConfigOnly, Labels } of networks) {
+  for (const network of networks) {
+    const { Id, Name, Created, ConfigOnly, Labels } = network;
+    if (isSwarmNetwork(network) || Name === SWARM_GATEWAY_NETWORK) continue;
     if (ConfigOnly || Labels?.[NETWORK_ID_LABEL] !== undefined) continue;
     if (!shouldPrune(Labels ?? {}, Date.parse(Created))) continue;
     const response = await context.engine.request(`/networks/${Id}`, { method: "DELETE" });

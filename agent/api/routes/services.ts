@@ -18,6 +18,8 @@ import {
   parseFilters,
 } from "../../specs/request/filters.ts";
 import { goTime, parseFlag, parseVersion } from "../../specs/request/go-values.ts";
+import { isSwarmNetwork } from "../../engine/swarm.ts";
+import { swarmNetworkText } from "../../host/beside-swarm.ts";
 import { findScopedService, isServiceInScope, scopedView } from "../authz/stack-scope.ts";
 import { splitVersion } from "../request/paths.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
@@ -264,6 +266,8 @@ async function unknownNetworkError(context: ApiContext, ref: string): Promise<Cl
   if (response.status !== 200) return notFound;
   const network = localNetworkSchema.safeParse(await response.json());
   if (!network.success || network.data.Labels?.[NETWORK_ID_LABEL] !== undefined) return notFound;
+  if (isSwarmNetwork(network.data))
+    return new ClusterError("forbidden", swarmNetworkText(network.data.Name));
   return new ClusterError(
     "forbidden",
     `The network ${network.data.Name} cannot be used with services. Only networks scoped to the swarm can be used, such as those created with the overlay driver.`,

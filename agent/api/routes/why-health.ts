@@ -1,6 +1,7 @@
 /** The verdict behind `shoal why --exit-code`. No I/O. */
 import { mayServe } from "../../../core/objects/node.ts";
 import { isJob, type Service } from "../../../core/objects/service.ts";
+import { hasSwarmConflict } from "../../../core/objects/swarm-conflict.ts";
 import { isTaskDead, type Task } from "../../../core/objects/task.ts";
 import { lastAttempts, lastRun, serviceStatus } from "../../../core/placement/service-status.ts";
 import { shouldRun } from "../../../core/placement/slot.ts";
@@ -17,6 +18,7 @@ export function isHealthy(
   nowMs: number,
 ): boolean {
   const tasks = slot ?? view.tasksByService(service.id);
+  if (tasks.some((task) => shouldRun(task) && hasSwarmConflict(task.status))) return false;
   if (isJob(service.spec)) return isJobHealthy(view, service, lastRun(service, tasks));
   if (tasks.some((task) => hasFailed(task) && nowMs - task.status.atMs < RECENT_FAILURE_MS))
     return false;

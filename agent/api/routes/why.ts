@@ -24,6 +24,7 @@ import { cronNotes, idleSummary } from "./why-cron.ts";
 import { isHealthy } from "./why-health.ts";
 import { volumeNotes } from "./why-volumes.ts";
 import { findTaskBySlotName } from "../remote/find-container.ts";
+import { hasSwarmConflict } from "../../../core/objects/swarm-conflict.ts";
 import { findScopedService, findScopedTask, scopedView } from "../authz/stack-scope.ts";
 import {
   delayOf,
@@ -234,6 +235,9 @@ function notesOf(
     notes.push(
       `Slot ${nextSlot} starts once all lower slots are running. Set the label ${ORDER_LABEL}=parallel to start them together`,
     );
+  }
+  for (const task of activeTasks.filter(({ status }) => hasSwarmConflict(status))) {
+    notes.push(`${taskName(task)} on ${nodeOf(view, task)}: ${task.status.err}`);
   }
   for (const [port, names] of closedPorts(activeTasks)) {
     notes.push(

@@ -53,6 +53,7 @@ export type Restored = {
   clusterId: string;
   tls: TlsIdentity;
   index: RaftIndex;
+  networking: { dataPathPort: number; addressPools: string[] };
   /** The initial state of the restored cluster. */
   snapshot: Uint8Array;
   /** Number of workers in the backup, not counting the demoted managers. */
@@ -130,6 +131,7 @@ export async function restoreCluster(input: {
     clusterId: cluster.id,
     tls: { certificatePem, keyPem, caCertificatePem: trustedRoots(cluster) },
     index,
+    networking: { dataPathPort: cluster.dataPathPort, addressPools: cluster.addressPools },
     snapshot: encodeSnapshot(index, bodiesOf(rows)),
     workerCount: nodes.length - managers.length,
     formerManagerCount: managers.length,

@@ -10,6 +10,12 @@ import {
 } from "../../host/address.ts";
 import { createEngine } from "../../engine/client.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
+import { readSwarmSettings } from "../../engine/swarm.ts";
+import {
+  checkClusterBesideSwarm,
+  checkInitBesideSwarm,
+  listenAddrBesideSwarm,
+} from "../../host/swarm-collisions.ts";
 import { firstReport } from "../../inventory/reporter.ts";
 import type { Manager } from "../../manager/manager.ts";
 import { sealInitialProposal, unlockKeyOf } from "../../sealing/cluster-secrets.ts";
@@ -41,6 +47,8 @@ export async function initCluster(
   const hostAddresses = orNothing(localAddresses)?.addresses4 ?? [];
   const nowMs = Date.now();
   const initial = await buildInitialCluster({ request, addresses, hostAddresses, nowMs, random });
+  const swarm = await readSwarmSettings(createEngine(host.options.engineSocket));
+  if (swarm) checkInitBesideSwarm(swarm, initial, addresses.listen.port);
   const { nodeId, clusterId, tls } = initial;
   const addr = formatHostPort(addresses.advertise);
   const member = await enterCluster(lifecycle, host, {
@@ -73,7 +81,11 @@ export async function restoreFromBackup(
 ): Promise<RestoreResult> {
   const { log, random } = lifecycle;
   const { dataDir, vault, lock } = host;
-  const addresses = await withLocalDataPath(chooseAddresses(request), request);
+  const swarm = await readSwarmSettings(createEngine(host.options.engineSocket));
+  const listen = swarm && {
+    ListenAddr: listenAddrBesideSwarm("restore the cluster", swarm, request),
+  };
+  const addresses = await withLocalDataPath(chooseAddresses({ ...request, ...listen }), request);
   const backup = decodeBackup(request.backup);
   const restored = await restoreCluster({
     backup,
@@ -83,6 +95,7 @@ export async function restoreFromBackup(
     nowMs: Date.now(),
     random,
   });
+  if (swarm) checkClusterBesideSwarm("restore the cluster", swarm, restored.networking);
   const { nodeId, clusterId, tls, index } = restored;
   const addr = formatHostPort(addresses.advertise);
   const member = await enterCluster(lifecycle, host, {

@@ -42,6 +42,8 @@ export type InitialCluster = {
   nodeId: string;
   clusterId: string;
   tls: TlsIdentity;
+  dataPathPort: number;
+  addressPools: string[];
   proposal: Proposal;
 };
 
@@ -144,6 +146,8 @@ export async function buildInitialCluster(input: {
     nodeId,
     clusterId,
     tls: { certificatePem, keyPem, caCertificatePem: ca.certificatePem },
+    dataPathPort,
+    addressPools,
     proposal: {
       id: newId(random),
       atMs: nowMs,

@@ -21,6 +21,9 @@ import {
 } from "../../host/address.ts";
 import { createEngine } from "../../engine/client.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
+import { readSwarmSettings } from "../../engine/swarm.ts";
+import { listenAddrBesideSwarm } from "../../host/swarm-collisions.ts";
+import { SWARM_SUBNETS_MAX } from "../../../net/rpc/schemas.ts";
 import { firstReport } from "../../inventory/reporter.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";
@@ -30,6 +33,9 @@ import { startMemberSession } from "./member.ts";
 import type { NodeHost } from "./node-host.ts";
 import type { JoinRequest } from "./node-api.ts";
 import { managerOf } from "./state.ts";
+
+type Membership = RpcMethods["issue-certificate"];
+type CertificateRequest = JoinRequest & Pick<Membership["params"], "swarm">;
 
 /** Join timeout, as in Docker Swarm. After it the join continues in the background. */
 const JOIN_TIMEOUT_MS = 20_000;
@@ -58,12 +64,17 @@ export async function joinCluster(
   const sourceAddress = request.AdvertiseAddr
     ? undefined
     : await addressTowards(request.RemoteAddrs);
-  const chosen = chooseAddresses(request, localInterfaces(), sourceAddress);
+  const swarm = await readSwarmSettings(createEngine(host.options.engineSocket));
+  const listen = swarm && { ListenAddr: listenAddrBesideSwarm("join", swarm, request) };
+  const chosen = chooseAddresses({ ...request, ...listen }, localInterfaces(), sourceAddress);
   const addresses = await withLocalDataPath(chosen, request);
   await checkEngineFirewall(host.options.engineSocket);
+  const networking = swarm && {
+    swarm: { dataPathPort: swarm.dataPathPort, subnets: swarm.subnets.slice(0, SWARM_SUBNETS_MAX) },
+  };
   const member = await enterCluster(lifecycle, host, {
     addresses,
-    certify: () => certify(lifecycle, host, request, addresses),
+    certify: () => certify(lifecycle, host, { ...request, ...networking }, addresses),
   });
   await reportVolumes(lifecycle, host, member.identity.managers);
   const session = startMemberSession(lifecycle, member);
@@ -115,7 +126,7 @@ async function reportVolumes(
 async function certify(
   { random }: Lifecycle,
   { options }: NodeHost,
-  request: JoinRequest,
+  request: CertificateRequest,
   addresses: NodeAddresses,
 ): Promise<Certified> {
   const deadlineMs = Date.now() + JOIN_TIMEOUT_MS;
@@ -141,7 +152,7 @@ async function certify(
  * with the leader's address, that address is tried too.
  */
 async function requestFromAnyManager(
-  request: JoinRequest,
+  request: CertificateRequest,
   dataPathAddr: string,
   handlers: RpcHandlers,
 ): Promise<Certified> {
@@ -157,6 +168,7 @@ async function requestFromAnyManager(
         availability: request.Availability ?? "active",
         hostname: hostname(),
         dataPathAddr,
+        ...(request.swarm ? { swarm: request.swarm } : {}),
       };
       const response = await requestCertificate(addr, params, handlers);
       const { certificatePem, caCertificatePem, ...rest } = response;
@@ -172,8 +184,6 @@ async function requestFromAnyManager(
   }
   throw failure;
 }
-
-type Membership = RpcMethods["issue-certificate"];
 
 async function requestCertificate(
   addr: string,

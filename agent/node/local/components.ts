@@ -15,6 +15,8 @@ import {
   outageRemedy,
 } from "../../../core/objects/engine-outage.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
+import { SHARED_WITH_SWARM } from "../../../core/objects/swarm-conflict.ts";
+import type { TaskStatus } from "../../../core/objects/task.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
 import type { MeshResponse, MeshInput, MeshOutput } from "../../../net/mesh/protocol.ts";
 import type { ClockError } from "../../../net/pki/identity.ts";
@@ -167,8 +169,10 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     return response.problems;
   };
   reconciler.onOutput((output) => {
-    if (output.type === "statuses") options.onStatuses(output);
-    else if (output.type === "serving") offline.serving(output);
+    if (output.type === "statuses") {
+      logSharedVolumes(log, output.statuses);
+      options.onStatuses(output);
+    } else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "cluster-image-wanted")
@@ -179,7 +183,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       void containerDns?.refresh(false);
     } else if (output.type === "networks-present") {
       mesh.notify({ type: "networks-present", networkIds: output.networkIds });
-    } else if (output.type === "network-failed") {
+    } else if (output.type === "swarm-ports") mesh.notify(output);
+    else if (output.type === "network-failed") {
       log.warn(
         { network: output.networkId, err: output.message },
         "Failed to create a network in the Docker Engine",
@@ -425,4 +430,11 @@ function createAcks() {
       }
     },
   };
+}
+
+function logSharedVolumes(log: Logger, statuses: { taskId: string; status: TaskStatus }[]): void {
+  for (const { taskId, status } of statuses) {
+    if (status.err?.startsWith(SHARED_WITH_SWARM))
+      log.error({ task: taskId, err: status.err }, "A task shares a volume with Docker Swarm");
+  }
 }

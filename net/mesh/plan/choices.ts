@@ -110,12 +110,13 @@ export function portKey({ publishedPort, protocol }: PortEntry): string {
 
 /**
  * Selects the published ports of each service. If two services claim a port, the service with the lower ID gets it.
- * `taken` holds the ports already in use, and the selected ports are added to it.
+ * `taken` holds the ports already in use, and the selected ports are added to it. It includes `swarmPorts`.
  */
 export function choosePorts(
   services: Iterable<ServiceEntry>,
   taken: Set<string>,
   conflicts: string[],
+  swarmPorts: readonly string[] = [],
 ): Map<string, PortEntry[]> {
   const chosen = new Map<string, PortEntry[]>();
   for (const service of services) {
@@ -129,7 +130,8 @@ export function choosePorts(
         continue;
       }
       if (taken.has(key)) {
-        conflicts.push(`service ${service.name}: port ${key} is already published`);
+        const owner = swarmPorts.includes(key) ? " by Docker Swarm on this host" : "";
+        conflicts.push(`service ${service.name}: port ${key} is already published${owner}`);
         continue;
       }
       taken.add(key);

@@ -92,6 +92,8 @@ export type PlanOptions = {
   devices?: ReadonlySet<string>;
   /** The interfaces with IPv6 addresses from router advertisements. @default none */
   advertisedDevices?: readonly string[];
+  /** The ports that a Docker Swarm on this host publishes, such as `80/tcp`. They are skipped. @default none */
+  swarmPorts?: readonly string[];
 };
 
 export type MeshLink = { mac: string; mtu: number; vni: number; local: string; port: number };
@@ -334,8 +336,8 @@ function planAll(
   const isSupported = (network: Network | undefined) =>
     network !== undefined && (options.canEncrypt === true || !isEncrypted(network));
   const services = servicesInOrder(table, conflicts);
-  const portsTaken = new Set<string>();
-  const publishedOf = choosePorts(services.values(), portsTaken, conflicts);
+  const portsTaken = new Set(options.swarmPorts);
+  const publishedOf = choosePorts(services.values(), portsTaken, conflicts, options.swarmPorts);
 
   const nodeIds = new Set([self, ...peers].map(({ nodeId }) => nodeId));
   const isUsable = (attachment: EndpointEntry["addresses"][number]) =>

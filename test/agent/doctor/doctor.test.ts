@@ -118,6 +118,7 @@ describe("a node", () => {
         engineRules: async () => undefined,
         firewalld: async () => undefined,
         policyRouting: async () => undefined,
+        swarm: async () => undefined,
         listeners: async () => [],
         processes: async () => new Map(),
       },

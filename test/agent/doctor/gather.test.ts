@@ -30,6 +30,7 @@ function makeProbes(set: Partial<Probes> = {}): Probes {
     engineRules: async () => undefined,
     firewalld: async () => undefined,
     policyRouting: async () => undefined,
+    swarm: async () => undefined,
     listeners: async () => [
       { port: 8_080, inode: "7" },
       { port: 22, inode: "8" },
