@@ -68,7 +68,7 @@ export function checkInitBesideSwarm(
   );
 }
 
-/** @throws {ClusterError} with code `failed-precondition` if an existing cluster would collide with the host's Swarm. */
+/** @throws {ClusterError} with code `failed-precondition` if an existing cluster would collide with Swarm. */
 export function checkClusterBesideSwarm(
   action: "join" | "restore the cluster",
   swarm: SwarmNetworking,

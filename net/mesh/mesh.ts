@@ -12,7 +12,12 @@ import type { DnsLink } from "../dns/link.ts";
 import { changeTable } from "../endpoints/name-change.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
 import type { ReadinessReport } from "../endpoints/serving.ts";
-import { type AssignmentsChange, loadTable, removeTable } from "../endpoints/table.ts";
+import {
+  type AssignmentsChange,
+  loadTable,
+  type MeshTable,
+  removeTable,
+} from "../endpoints/table.ts";
 import {
   type BackendName,
   commandRunner,
@@ -229,11 +234,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       rounds.change();
     },
     status: () => meshStatus(backend.current(), report),
-    connections: async () =>
-      (await totals.read()).map((count) => ({
-        ...count,
-        serviceName: table.services.get(`service/${count.serviceId}`)?.name ?? count.serviceId,
-      })),
+    connections: async () => withServiceNames(await totals.read(), table),
     settled: async () => {
       await rounds.done();
       while (isBusy()) {
@@ -288,6 +289,16 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       dns?.close();
     },
   };
+}
+
+function withServiceNames(
+  counts: readonly ConnectionCount[],
+  { services }: MeshTable,
+): NamedConnectionCount[] {
+  return counts.map((count) => ({
+    ...count,
+    serviceName: services.get(`service/${count.serviceId}`)?.name ?? count.serviceId,
+  }));
 }
 
 function meshStatus(backend: MeshBackend, report: Report): MeshStatus {

@@ -169,10 +169,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     return response.problems;
   };
   reconciler.onOutput((output) => {
-    if (output.type === "statuses") {
-      logSharedVolumes(log, output.statuses);
-      options.onStatuses(output);
-    } else if (output.type === "serving") offline.serving(output);
+    if (output.type === "statuses") logSharedVolumes(log, output.statuses);
+    if (output.type === "statuses") options.onStatuses(output);
+    else if (output.type === "serving") offline.serving(output);
     else if (output.type === "awaited") offline.awaited(output.serviceNames);
     else if (output.type === "image-wanted" || output.type === "image-pulled") site?.take(output);
     else if (output.type === "cluster-image-wanted")
@@ -181,10 +180,9 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "container-gone") {
       options.onContainerGone();
       void containerDns?.refresh(false);
-    } else if (output.type === "networks-present") {
-      mesh.notify({ type: "networks-present", networkIds: output.networkIds });
-    } else if (output.type === "swarm-ports") mesh.notify(output);
-    else if (output.type === "network-failed") {
+    } else if (output.type === "networks-present" || output.type === "swarm-ports") {
+      mesh.notify(output);
+    } else if (output.type === "network-failed") {
       log.warn(
         { network: output.networkId, err: output.message },
         "Failed to create a network in the Docker Engine",

@@ -336,7 +336,7 @@ describe("planNetworks()", () => {
     expect([plan.remove, plan.create]).toEqual([["gone"], []]);
   });
 
-  test("removes a network at once if a new network needs its subnet, then creates the new network", () => {
+  test("removes the bridge of a deleted network at once, and before creating a network that needs its subnet", () => {
     const tasks = new Map([["a", aTask("a", attached)]]);
     const old = { dockerId: "d9", name: "before", networkId: "gone" };
     const planned = (subnet: string) =>
@@ -354,7 +354,7 @@ describe("planNetworks()", () => {
     const inTheWay = planned(network.subnet ?? "");
     expect([inTheWay.remove, inTheWay.create]).toEqual([["gone"], []]);
     const elsewhere = planned("192.168.5.0/24");
-    expect([elsewhere.remove, elsewhere.create]).toEqual([[], [network]]);
+    expect([elsewhere.remove, elsewhere.create]).toEqual([["gone"], [network]]);
   });
 
   test("removes a local-driver network as soon as it is unused", () => {
