@@ -4,6 +4,7 @@ import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
 import { addClientCommands } from "./client/cli/commands.ts";
 import { exitOnOutputError } from "./client/cli/print.ts";
+import { withSlashes } from "./client/client-os.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
 import { forbidCoreDumps } from "./host/core-dumps.ts";
 import { startDnsEarly } from "./node/local/dns-thread.ts";
@@ -109,8 +110,9 @@ program
 addClientCommands(program, spawnWorker);
 
 // Parse the arguments only when run as the main module. The documentation generator and the compatibility test import
-// this file just to inspect the commands.
-if (import.meta.main) {
+// this file just to inspect the commands. In the Windows binary, import.meta.main is false, because Bun compares
+// paths with different separators.
+if (import.meta.main || withSlashes(import.meta.path) === Bun.main) {
   // The long-running processes do not use standard output, and opening it would cost them memory.
   program.hook("preAction", (_program, command) => {
     if (!["agent", "keep-socket", "standby"].includes(command.name()))
