@@ -14,6 +14,8 @@ const SWARM_CONTROL_PORT = 2377;
 const SWARM_DATA_PATH_PORT = 4789;
 /** Source: moby, libnetwork/drivers/overlay. A network's namespace is named `1-` plus the start of its ID. */
 const OVERLAY_NAMESPACE = "/run/docker/netns/1-";
+/** While a Swarm loses its leader, the engine responds to GET /info only after its own timeout of 20 s. */
+const INFO_TIMEOUT_MS = 30_000;
 
 const labels = z.record(z.string(), z.string()).nullish();
 const infoSchema = z.object({
@@ -85,7 +87,9 @@ export async function readSwarmSettings(
   engine: Reader,
   run: RunCommand = commandRunner(),
 ): Promise<SwarmSettings | undefined> {
-  const info = await engine.getJson("/info").catch(unlessEngineFailed);
+  const info = await engine
+    .getJson("/info", { timeoutMs: INFO_TIMEOUT_MS })
+    .catch(unlessEngineFailed);
   if (!isInSwarm(info)) return undefined;
   const { Swarm: swarm } = checkShape(info, infoSchema);
   const networks = (await listSwarmNetworks(engine).catch(unlessEngineFailed)) ?? [];

@@ -32,7 +32,7 @@ const ALLOWED_SKIPS: readonly AllowedSkip[] = [
     why: "IPVS does not support conntrack zones",
   },
   {
-    file: /^test\/(?:lab\/mesh-(?:ipvs|encryption)|scripts\/uml)\.test\.ts$/,
+    file: /^test\/(?:lab\/(?:mesh-ipvs|mesh-encryption|beside-swarm-ipvs)|scripts\/uml)\.test\.ts$/,
     appliesHere: () => process.arch !== "x64",
     why: "Debian builds User-Mode Linux for x86-64 only",
   },

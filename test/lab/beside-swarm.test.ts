@@ -3,6 +3,7 @@
  * mesh needs IPVS, so beside-swarm-ipvs.test.ts covers it.
  */
 import { beforeAll, expect, test } from "bun:test";
+import { join } from "node:path";
 import { BESIDE_SWARM, BESIDE_SWARM_FLAGS } from "../../agent/host/beside-swarm.ts";
 import { problemsOf } from "./coexistence/common.ts";
 import {
@@ -40,6 +41,20 @@ describeLab("beside Docker Swarm", { hosts: 2, agents: true }, (lab) => {
   const ON_H2 = "--constraint node.hostname==h2";
 
   beforeAll(() => formStockSwarm(lab()));
+
+  test("the installer accepts the host only with --beside-swarm", async () => {
+    const script = join(import.meta.dir, "../../scripts/install.sh");
+    const check = (...flags: string[]) =>
+      lab()
+        .host(2)
+        .tryRun(["sh", script, "--check", ...flags]);
+    expect((await check()).stdout).toMatch(
+      /MISSING .*--beside-swarm.*shoal import.*deletes its secrets/,
+    );
+    const { stdout } = await check("--beside-swarm", "--default-socket");
+    expect(stdout).not.toMatch(/MISSING .*swarm/);
+    expect(stdout).toMatch(/does not allow live-restore.*hides Swarm/s);
+  });
 
   test("init names each collision and the flags that work, on a manager and on a worker", async () => {
     const onManager = await errorOf(1, "swarm init");
@@ -147,5 +162,17 @@ describeLab("beside Docker Swarm", { hosts: 2, agents: true }, (lab) => {
     expect(await shoal("network inspect ingress -f {{.IPAM.Config}}")).toContain("10.208.0.0/24");
     await shoal("swarm leave --force");
     expect(await objects()).toEqual(before);
+  });
+
+  test("a Swarm host cannot join a cluster that has Swarm's settings", async () => {
+    const h2 = lab().host(2);
+    await h2.docker("swarm", "leave", "--force");
+    await h2.engine("swarm", "leave");
+    await h2.docker("swarm", "init");
+    const token = await h2.docker("swarm", "join-token", "-q", "worker");
+    expect(await errorOf(1, `swarm join --token ${token} ${h2.address}:2377`)).toMatch(
+      /Cannot join.*Docker Swarm.*4789\/udp/,
+    );
+    expect(await h2.docker("node", "ls", "--format", "{{.Hostname}}")).not.toContain("\n");
   });
 });

@@ -7,6 +7,7 @@ import { ClusterError } from "../../../core/errors.ts";
 import api from "../../manual/api.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
+import besideSwarm from "../../manual/beside-swarm.md" with { type: "text" };
 import builds from "../../manual/builds.md" with { type: "text" };
 import canary from "../../manual/canary.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
@@ -42,6 +43,7 @@ import { type Topic, TOPIC_ALIASES, TOPICS } from "./topics.ts";
 export const PAGES: Record<Topic, string> = {
   install,
   migration,
+  "beside-swarm": besideSwarm,
   upgrade,
   reboots,
   maintenance,

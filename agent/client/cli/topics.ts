@@ -2,6 +2,7 @@
 export const TOPICS = [
   "install",
   "migration",
+  "beside-swarm",
   "upgrade",
   "reboots",
   "maintenance",
