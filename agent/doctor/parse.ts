@@ -2,21 +2,6 @@
 import { z } from "zod";
 import type { DnsOutcome, PingOutcome } from "./facts.ts";
 
-/** State LISTEN in /proc/net/tcp. */
-const LISTEN = "0A";
-
-/** Parses /proc/net/tcp or tcp6 into the listening ports and their socket inodes. */
-export function parseListeners(text: string): { port: number; inode: string }[] {
-  return text.split("\n").flatMap((line) => {
-    const fields = line.trim().split(/\s+/);
-    const [, local = "", , state] = fields;
-    const port = Number.parseInt(local.split(":").at(-1) ?? "", 16);
-    const inode = fields[9];
-    if (state !== LISTEN || !Number.isInteger(port) || inode === undefined) return [];
-    return [{ port, inode }];
-  });
-}
-
 /** Extracts a chain's rules from `iptables -S` output, without the `-A CHAIN` prefix. */
 export function parseRules(text: string, chain: string): string[] {
   const head = `-A ${chain} `;

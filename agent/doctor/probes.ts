@@ -10,6 +10,7 @@ import { ClusterError } from "../../core/errors.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 import { commandRunner, type RunCommand } from "../../net/mesh/backends/backend.ts";
 import { type Interface, parseInterfaces } from "../../net/mesh/kernel/observe.ts";
+import { findProcesses, parseListeners } from "../../net/sockets/listeners.ts";
 import { engineUsesIptables } from "../host/engine-config.ts";
 import { hasEngineTable } from "../engine/firewall.ts";
 import { createEngine } from "../engine/client.ts";
@@ -17,7 +18,7 @@ import { findMissingRules, parseBridges } from "./engine-rules.ts";
 import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
-import { parseDnsOutcome, parseListeners, parseNumber, parseRules, readPing } from "./parse.ts";
+import { parseDnsOutcome, parseNumber, parseRules, readPing } from "./parse.ts";
 import { readSwarm } from "./swarm.ts";
 
 export type DnsQuestion = { type: "A" | "PTR"; name: string };
@@ -51,9 +52,6 @@ export type Probes = {
 /** The size of the IPv4 and ICMP headers in an echo request. */
 const PING_HEADER_BYTES = 28;
 const DNS_TRIES = 2;
-/** How many processes are searched for the owner of a socket. */
-const PROCESSES_MAX = 4_096;
-const FILES_MAX = 4_096;
 const SYS = "/proc/sys/";
 
 /**
@@ -250,23 +248,4 @@ function readDns(bytes: Buffer, id: number, ms: number): DnsOutcome | undefined 
   } catch {
     return undefined;
   }
-}
-
-async function findProcesses(inodes: readonly string[]): Promise<Map<string, string>> {
-  const found = new Map<string, string>();
-  const wanted = new Map(inodes.map((inode) => [`socket:[${inode}]`, inode]));
-  if (wanted.size === 0) return found;
-  const pids = (await readdir("/proc").catch(() => [])).filter((name) => /^\d+$/.test(name));
-  for (const pid of pids.slice(0, PROCESSES_MAX)) {
-    const files = await readdir(`/proc/${pid}/fd`).catch(() => []);
-    for (const file of files.slice(0, FILES_MAX)) {
-      const link = await readlink(`/proc/${pid}/fd/${file}`).catch(() => "");
-      const inode = wanted.get(link);
-      if (inode === undefined || found.has(inode)) continue;
-      const name = await readFile(`/proc/${pid}/comm`, "utf8").catch(() => "");
-      found.set(inode, `${name.trim() || "a process"} (pid ${pid})`);
-    }
-    if (found.size === wanted.size) break;
-  }
-  return found;
 }

@@ -277,13 +277,15 @@ async function metrics(
   const local = localComponentsOf(now);
   const manager = managerOf(now.state)?.manager;
   const meshStatus = await local?.askMesh("status", QUERY_TIMEOUT_MS);
-  // Reading the kernel's connection counters may time out. Serve the other metrics anyway.
-  const connections = await local
-    ?.askMesh("connections", QUERY_TIMEOUT_MS)
-    .catch((error: unknown) => {
-      if (!(error instanceof ClusterError)) throw error;
-      return undefined;
-    });
+  // Reading the kernel's or the proxy's counters may time out. Serve the other metrics anyway.
+  const omit = (error: unknown) => {
+    if (!(error instanceof ClusterError)) throw error;
+    return undefined;
+  };
+  const [connections, proxy] = await Promise.all([
+    local?.askMesh("connections", QUERY_TIMEOUT_MS).catch(omit),
+    local?.askMesh("proxy-metrics", QUERY_TIMEOUT_MS).catch(omit),
+  ]);
   return renderMetrics({
     version: options.version,
     node,
@@ -291,6 +293,7 @@ async function metrics(
     ...(manager ? { raft: await manager.freshStatus(), nodes: manager.readLocal(nodeCounts) } : {}),
     ...(meshStatus ? { meshRepairs: meshStatus.repairs } : {}),
     ...(connections ? { connections: connections.counts } : {}),
+    ...(proxy?.metrics ? { proxy: proxy.metrics } : {}),
     residentBytes: process.memoryUsage.rss(),
     uptimeSeconds: process.uptime(),
   });

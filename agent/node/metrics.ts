@@ -6,6 +6,7 @@ import { massDisconnectedNodes } from "../../core/dispatcher/absence.ts";
 import type { NodeState } from "../../core/objects/node.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ClusterView } from "../../core/store/view.ts";
+import { type ProxyMetrics, type RouteMetrics, STATUS_CLASSES } from "../../net/proxy/status.ts";
 import type { LocalNode } from "./lifecycle/node-api.ts";
 
 export type NodeMetrics = {
@@ -23,6 +24,8 @@ export type NodeMetrics = {
   meshRepairs?: Record<string, number>;
   /** New connections that this node has load-balanced, by service and by virtual IP or published port. */
   connections?: { serviceName: string; family: string; face: string; connections: number }[];
+  /** Present while HTTP ingress is enabled. */
+  proxy?: ProxyMetrics;
   residentBytes: number;
   uptimeSeconds: number;
 };
@@ -163,7 +166,74 @@ export function renderMetrics(metrics: NodeMetrics): string {
       value: connections,
     })),
   );
+  if (metrics.proxy) addProxyMetrics(add, metrics.proxy);
   return `${parts.join("\n")}\n`;
+}
+
+function addProxyMetrics(
+  add: (name: string, type: "gauge" | "counter", help: string, samples: Sample[]) => void,
+  { isRunning, oldWorkers, routes }: ProxyMetrics,
+): void {
+  const labelsOf = ({ serviceName, host, path }: RouteMetrics) => ({
+    service: serviceName,
+    host,
+    path,
+  });
+  const perRoute = (read: (route: RouteMetrics) => number) =>
+    routes.map((route) => ({ labels: labelsOf(route), value: read(route) }));
+  add("shoal_ingress_proxy_up", "gauge", "Whether the HTTP proxy is running on this node.", [
+    { value: Number(isRunning) },
+  ]);
+  add("shoal_ingress_old_workers", "gauge", "Replaced proxy workers that still have connections.", [
+    { value: oldWorkers },
+  ]);
+  add(
+    "shoal_ingress_responses_total",
+    "counter",
+    "Responses that the proxy has sent, by route and status class.",
+    routes.flatMap((route) =>
+      STATUS_CLASSES.map((code) => ({
+        labels: { ...labelsOf(route), code },
+        value: route.counters[code],
+      })),
+    ),
+  );
+  add(
+    "shoal_ingress_received_bytes_total",
+    "counter",
+    "Bytes of the route's requests.",
+    perRoute(({ counters }) => counters.receivedBytes),
+  );
+  add(
+    "shoal_ingress_sent_bytes_total",
+    "counter",
+    "Bytes of the route's responses.",
+    perRoute(({ counters }) => counters.sentBytes),
+  );
+  add(
+    "shoal_ingress_retries_total",
+    "counter",
+    "Requests that were sent again to another task.",
+    perRoute(({ counters }) => counters.retries),
+  );
+  add(
+    "shoal_ingress_active_requests",
+    "gauge",
+    "Requests in flight, including WebSockets.",
+    perRoute((route) => route.activeRequests),
+  );
+  add(
+    "shoal_ingress_tasks",
+    "gauge",
+    "Tasks to which the proxy sends the route's requests.",
+    perRoute((route) => route.tasks),
+  );
+  add(
+    "shoal_ingress_response_seconds",
+    "gauge",
+    "Mean time to the response headers over the route's last 1,024 requests.",
+    perRoute((route) => route.responseTimeMs / 1_000),
+  );
 }
 
 function renderLabels(labels: Labels): string {

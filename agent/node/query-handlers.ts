@@ -4,6 +4,8 @@ import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
 import { backupJobHandler } from "./backup-wiring.ts";
 
+const PROXY_TIMEOUT_MS = 3_500;
+
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   return {
     "use-here": ({ past }) => member.local.use(past),
@@ -12,6 +14,7 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
     "net-count": async () => ({ ports: await host.countConnections() }),
     "backup-job": backupJobHandler(host, member),
     "revocations-here": async () => host.revocations.report(),
+    "proxy-here": async () => (await member.local.askMesh("proxy", PROXY_TIMEOUT_MS)).status,
     "net-check": () => host.doctor.examine(),
   };
 }

@@ -34,6 +34,7 @@ import { createKernelReconciler } from "./kernel-reconciler.ts";
 import { createDnsPublisher } from "./dns-publisher.ts";
 import { createOfflineUpdates } from "./offline-updates.ts";
 import type { MeshOutput } from "./protocol.ts";
+import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
 import { createRounds } from "./rounds.ts";
@@ -66,6 +67,8 @@ export type MeshOptions = {
   /** Called at startup and on each change with the encryption state to report to the managers. */
   onEncryption?(encryption: NodeEncryption): void;
   checkPeriodMs?: number;
+  /** The directory shared with the HTTP proxy. If absent, no proxy is configured. */
+  proxyDir?: string;
 };
 
 export type MeshStatus = {
@@ -115,6 +118,7 @@ export type Mesh = {
    * @throws {ClusterError} with code `unavailable` if the counters cannot be read.
    */
   connections(): Promise<NamedConnectionCount[]>;
+  proxy: Pick<ProxyLink, "setCertificates" | "status" | "metrics">;
   /** Resolves when no change is pending and no reconciliation is running. */
   settled(): Promise<void>;
   /** Immediately compares the kernel with the desired state and repairs any differences. */
@@ -165,6 +169,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
   const staleFlows = createStaleFlowCleaner(flows, (message) =>
     notify({ type: "apply-failed", message }),
   );
+  const proxy = createProxyLink(table, options.proxyDir, notify);
   const reconciler = createReconciler({
     table,
     features,
@@ -176,6 +181,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     report,
     names,
     staleFlows,
+    proxy,
     reportEncryption: encryptionReporter.tell,
   });
   let isStopped = false;
@@ -235,6 +241,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     },
     status: () => meshStatus(backend.current(), report),
     connections: async () => withServiceNames(await totals.read(), table),
+    proxy,
     settled: async () => {
       await rounds.done();
       while (isBusy()) {
@@ -269,6 +276,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
         names.change(changeTable(table, { isComplete: true, put: [], removed: [] }).names);
         reconciler.reset();
         await file.discard();
+        await proxy.wipe();
         await backend.wipe();
         await encryption.wipe();
         await routing.wipe(port);
@@ -283,6 +291,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       staleFlows.stop();
       reconciler.stop();
       await rounds.done();
+      await proxy.stop();
       encryptionReporter.stop();
       await flows.close();
       await file.close();

@@ -3,9 +3,11 @@
  * kernel and feeds its DNS server.
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
+import type { ProxyCertificate } from "../../core/objects/ingress.ts";
 import type { NodeEncryption } from "../../core/objects/node.ts";
 import type { AddressChange } from "../endpoints/moves.ts";
 import type { ReadinessReport } from "../endpoints/serving.ts";
+import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
 import type { BackendName } from "./backends/backend.ts";
 import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
 import type { MeshStatus, NamedConnectionCount } from "./mesh.ts";
@@ -20,6 +22,7 @@ export type MeshInput =
       type: "init";
       dir: string;
       backend: "auto" | BackendName;
+      proxyDir?: string;
     }
   /**
    * A notification with the peers, networks, services and task endpoints that the leader has added, changed or removed.
@@ -59,6 +62,12 @@ export type MeshInput =
    * cannot be read.
    */
   | { type: "connections" }
+  /** Notification with all certificates that the HTTP proxy should serve. */
+  | { type: "proxy-certificates"; certificates: ProxyCertificate[] }
+  /** Requests the state of the HTTP proxy. */
+  | { type: "proxy" }
+  /** Requests the HTTP proxy's counters for each route. */
+  | { type: "proxy-metrics" }
   /** Removes all of shoal's kernel objects, when the node leaves or is uninstalled. Replies `done`. */
   | { type: "wipe" }
   /** Stops the worker and replies `done`. The kernel state remains. */
@@ -68,10 +77,12 @@ export type MeshResponse =
   | ({ type: "ready" } & Pick<MeshStatus, "backend" | "notes">)
   | ({ type: "status" } & MeshStatus)
   | { type: "connections"; counts: NamedConnectionCount[] }
+  | { type: "proxy"; status: ProxyStatus }
+  | { type: "proxy-metrics"; metrics: ProxyMetrics | undefined }
   | { type: "done" };
 
 export type MeshOutput =
-  /** Reports that all updates from the managers up to sequence number `mark` are in effect in the kernel and in DNS. */
+  /** Reports that all updates from the managers up to sequence number `mark` are in effect in the kernel, DNS and proxy. */
   | { type: "applied"; mark: number }
   /**
    * Reports that kernel objects differed from the desired state and were repaired. `what` lists each kind of object
@@ -82,4 +93,6 @@ export type MeshOutput =
   | { type: "encryption"; encryption: NodeEncryption }
   /** Reports a new configuration for the NAT tunnel. `plan` is absent if no peer needs the tunnel. */
   | { type: "passage"; plan?: NatTunnelPlan }
+  /** Reports a new problem of the HTTP proxy. */
+  | { type: "proxy-problem"; message: string }
   | { type: "apply-failed"; message: string };

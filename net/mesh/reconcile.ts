@@ -18,6 +18,7 @@ import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
 import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
 import { createPlanMemory, type MeshPlan, planMesh, type PlanOptions } from "./plan/plan.ts";
 import type { MeshOutput } from "./protocol.ts";
+import type { ProxyLink } from "./proxy-link.ts";
 import type { Report } from "./report.ts";
 import type { Routing } from "./routing.ts";
 import type { StaleFlows } from "./stale-flows.ts";
@@ -45,6 +46,7 @@ export type ReconcilerDeps = {
   report: Report;
   names: DnsPublisher;
   staleFlows: StaleFlows;
+  proxy: Pick<ProxyLink, "prepare" | "settled">;
   reportEncryption: () => void;
 };
 
@@ -57,8 +59,8 @@ export type Reconciler = {
    */
   received(change: { isComplete: boolean; mark?: number }): boolean;
   /**
-   * Sends the `applied` notification for the update with sequence number `mark`, once the DNS thread has applied that
-   * update.
+   * Sends the `applied` notification for the update with sequence number `mark`, once the DNS thread and the HTTP
+   * proxy have applied that update.
    */
   reportApplied(mark: number): void;
   /** Sets the overlay networks that exist in the local Docker Engine. */
@@ -85,9 +87,9 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   const reportApplied = (mark: number) => {
     if (mark <= marks.reported) return;
     marks.reported = mark;
-    const notifyApplied = () => notify({ type: "applied", mark });
-    if (dns) void dns.settled().then(notifyApplied);
-    else notifyApplied();
+    void Promise.all([dns?.settled(), deps.proxy.settled()]).then(() =>
+      notify({ type: "applied", mark }),
+    );
   };
   let knownAddresses: MeshPlan["legs"] = [];
   const handleAddressChanges = (plan: MeshPlan, interfaces: Interface[]) => {
@@ -132,6 +134,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     const mark = marks.received;
     const isSweepDue = sweep === "due";
     const balanced = names.waiting();
+    const updateProxy = plan && deps.proxy.prepare();
     try {
       if (!plan) return;
       notifyNatTunnel(plan);
@@ -142,6 +145,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
     } finally {
       if (plan) handleAddressChanges(plan, interfaces);
       names.balanced(balanced);
+      updateProxy?.();
       deps.reportEncryption();
       updateDns(interfaces);
     }

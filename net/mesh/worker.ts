@@ -29,6 +29,7 @@ export function startMeshWorker(): void {
         starting = startMesh({
           dir: input.dir,
           backend: input.backend,
+          ...(input.proxyDir === undefined ? {} : { proxyDir: input.proxyDir }),
           notify: (output) => server.notify(output),
           onEncryption: (encryption) => server.notify({ type: "encryption", encryption }),
           ...(port ? { dns: createDnsLink(port) } : {}),
@@ -60,6 +61,12 @@ export function startMeshWorker(): void {
         const mesh = await running();
         return { type: "connections", counts: await mesh.connections() };
       }
+      case "proxy-certificates":
+        return ifRunning((mesh) => mesh.proxy.setCertificates(input.certificates));
+      case "proxy":
+        return { type: "proxy", status: await (await running()).proxy.status() };
+      case "proxy-metrics":
+        return { type: "proxy-metrics", metrics: await (await running()).proxy.metrics() };
       case "wipe": {
         const mesh = await running();
         await mesh.wipe();

@@ -48,6 +48,23 @@ export const NODE_QUERIES = {
     timeoutMs: 4_000,
     fanOut: { method: "revocations", emptyResult: { digest: "" } },
   },
+  /** Returns the state of the node's HTTP proxy. `problem` can also describe a skipped route or certificate. */
+  "proxy-here": {
+    params: z.object({}),
+    result: z.object({
+      isServing: z.boolean(),
+      problem: z.string().exactOptional(),
+      haproxyVersion: shortText.exactOptional(),
+      certificateIds: z.array(shortText),
+      acmeThumbprint: shortText.exactOptional(),
+      oldWorkers: z.number(),
+    }),
+    timeoutMs: 4_000,
+    fanOut: {
+      method: "proxies",
+      emptyResult: { isServing: false, certificateIds: [], oldWorkers: 0 },
+    },
+  },
   /** Runs the node's network checks. The `net-doctor` method merges the reports. */
   "net-check": {
     params: z.object({}),

@@ -27,6 +27,30 @@ const LEADER: Required<NodeMetrics> = {
   nodes: { states: { ready: 1, unknown: 0, disconnected: 0, down: 0 }, inWave: 0 },
   meshRepairs: { route: 1 },
   connections: [{ serviceName: "web", family: "ipv4", face: "8080/tcp", connections: 1 }],
+  proxy: {
+    isRunning: true,
+    oldWorkers: 0,
+    routes: [
+      {
+        serviceName: "web",
+        host: "example.com",
+        path: "/",
+        counters: {
+          "1xx": 0,
+          "2xx": 0,
+          "3xx": 0,
+          "4xx": 0,
+          "5xx": 0,
+          receivedBytes: 0,
+          sentBytes: 0,
+          retries: 0,
+        },
+        activeRequests: 0,
+        tasks: 1,
+        responseTimeMs: 0,
+      },
+    ],
+  },
   residentBytes: 0,
   uptimeSeconds: 0,
 };

@@ -14,6 +14,7 @@ import {
   type EngineOutage,
   outageRemedy,
 } from "../../../core/objects/engine-outage.ts";
+import { PROXY_DIR, type ProxyCertificate } from "../../../core/objects/ingress.ts";
 import type { NodeEncryption } from "../../../core/objects/node.ts";
 import { SHARED_WITH_SWARM } from "../../../core/objects/swarm-conflict.ts";
 import type { TaskStatus } from "../../../core/objects/task.ts";
@@ -90,6 +91,8 @@ export type LocalComponents = {
   followClock(error: ClockError | undefined): void;
   /** Tells the mesh (networking) thread that this host's address has changed. */
   moved(move: AddressChange): void;
+  /** Replaces the certificates of this node's HTTP proxy. Until the first call, the proxy keeps the ones it has. */
+  setProxyCertificates(certificates: ProxyCertificate[]): void;
   /**
    * Sends a query to the mesh (networking) thread.
    * @throws {ClusterError} with code `deadline` on timeout, or `unavailable` if the thread has stopped.
@@ -106,7 +109,7 @@ export type LocalComponents = {
   stop(wipe: boolean): Promise<void>;
 };
 
-type MeshQuery = "status" | "connections";
+type MeshQuery = "status" | "connections" | "proxy" | "proxy-metrics";
 export type MeshResponseTo<T extends MeshQuery> = Extract<MeshResponse, { type: T }>;
 
 type LocalOptions = OfflineOptions & {
@@ -202,6 +205,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     if (output.type === "applied") acks.applied(output.mark);
     else if (output.type === "encryption") options.onEncryption(output.encryption);
     else if (output.type === "passage") natTunnel.follow(output.plan);
+    else if (output.type === "proxy-problem")
+      log.warn({ err: output.message }, "The HTTP proxy of this node has a problem");
     else if (output.type === "repaired")
       log.warn(
         { what: output.what },
@@ -225,7 +230,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     const channel = new MessageChannel();
     await dns.client.request({ type: "link" }, { port: channel.port1 });
     const ready = await mesh.request(
-      { type: "init", dir: meshDir(dataDir), backend: options.meshBackend },
+      { type: "init", dir: meshDir(dataDir), backend: options.meshBackend, proxyDir: PROXY_DIR },
       { port: channel.port2 },
     );
     await dns.ready;
@@ -267,6 +272,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     managersLost: offline.managersLost,
     followClock: (error) => reconciler.notify({ type: "clock", error }),
     moved: (move) => mesh.notify({ type: "moved", ...move }),
+    setProxyCertificates: (certificates) =>
+      mesh.notify({ type: "proxy-certificates", certificates }),
     stop: async (wipe) => {
       offline.stop();
       await site?.end();

@@ -396,10 +396,12 @@ function routesOf(context: FamilyContext, { endpoint, published }: PlannedTask):
   const { source } = context;
   const hop = context.hopOf.get(endpoint.nodeId);
   if (!hop) return [];
-  const hasPorts = (context.services.get(endpoint.serviceId)?.ports.length ?? 0) > 0;
+  const service = context.services.get(endpoint.serviceId);
+  // The HTTP proxy connects from the host to the same address that published ports forward to.
+  const isExposed = (service?.ports.length ?? 0) + (service?.routes?.length ?? 0) > 0;
   const routes: MeshRoute[] = [];
   for (const { networkId, address } of endpoint.addresses) {
-    if (!context.presentIds.has(networkId) && !(hasPorts && address === published)) continue;
+    if (!context.presentIds.has(networkId) && !(isExposed && address === published)) continue;
     const destination = hostBlock(address);
     const network = context.networkById.get(networkId);
     routes.push(

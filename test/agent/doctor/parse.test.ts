@@ -1,11 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import {
-  parseDnsOutcome,
-  parseListeners,
-  parseNumber,
-  parseRules,
-  readPing,
-} from "../../../agent/doctor/parse.ts";
+import { parseDnsOutcome, parseNumber, parseRules, readPing } from "../../../agent/doctor/parse.ts";
+import { parseListeners } from "../../../net/sockets/listeners.ts";
 
 const TCP = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 00000000:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 11111 1 0 100 0 0 10 0

@@ -11,6 +11,7 @@ const TASK = { taskId: "t", cpus: 1, memoryBytes: 2 };
 /** Partial, so that declaring a new query does not require a change here. */
 const tested: Partial<QueryHandlers> = {
   "use-here": async ({ past }) => ({ tasks: [TASK], ...(past === undefined ? {} : { past: [] }) }),
+  "proxy-here": async () => ({ isServing: false, certificateIds: [], oldWorkers: 0 }),
   "net-count": async () => ({ ports: [] }),
   "net-check": async () => ({ findings: [], receivedAtMs: 1, answeredAtMs: 2 }),
 };

@@ -430,6 +430,7 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
     managersLost: () => toReconciler(() => reconciler.managersLost()),
     followClock: () => undefined,
     moved: () => undefined,
+    setProxyCertificates: () => undefined,
     stopTasks: () => reconciler.stopTasks(),
     askMesh: async (type) => {
       throw new ClusterError("not-implemented", `The simulator has no mesh to handle ${type}`);

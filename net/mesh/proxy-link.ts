@@ -1,0 +1,148 @@
+/**
+ * Connects the mesh to the HTTP proxy's controller (net/proxy), and loads the controller only once ingress is enabled.
+ */
+import { readdir, rm } from "node:fs/promises";
+import { join } from "node:path";
+import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
+import { reasonOf } from "../../core/errors.ts";
+import type { ProxyCertificate } from "../../core/objects/ingress.ts";
+import type { MeshTable } from "../endpoints/table.ts";
+import type { ProxyController } from "../proxy/controller.ts";
+import { CONFIG_DIR } from "../proxy/layout.ts";
+import type { RoutedService } from "../proxy/model.ts";
+import type { ProxyMetrics, ProxyStatus } from "../proxy/status.ts";
+import { publishAddressOf } from "./plan/plan.ts";
+import type { MeshOutput } from "./protocol.ts";
+
+/** How long an acknowledgement waits for the proxy. It is below the leader's own limit, ACK_WAIT_MS. */
+const SETTLE_MS_MAX = 4_000;
+
+export type ProxyLink = {
+  /**
+   * Reads the routes and their tasks from the endpoint table. Call the result once the kernel has routes to those
+   * tasks, to pass them to the proxy.
+   */
+  prepare(): () => void;
+  /** Resolves once the proxy has applied all updates so far, has failed to, or has taken too long. */
+  settled(): Promise<void>;
+  setCertificates(certificates: ProxyCertificate[]): void;
+  status(): Promise<ProxyStatus>;
+  /** Returns undefined while ingress is disabled. */
+  metrics(): Promise<ProxyMetrics | undefined>;
+  /** Removes the proxy's directory. Its container must be gone. */
+  wipe(): Promise<void>;
+  /** Leaves the proxy serving. */
+  stop(): Promise<void>;
+};
+
+/** Creates the link. It does nothing if `dir` is undefined. */
+export function createProxyLink(
+  table: MeshTable,
+  dir: string | undefined,
+  notify: (output: MeshOutput) => void,
+): ProxyLink {
+  let controller: ProxyController | undefined;
+  let certificates: ProxyCertificate[] | undefined;
+  /** Initially true, because ingress may have been disabled while the agent was down. */
+  let mayHaveFiles = true;
+  let tail = Promise.resolve();
+  const onProblem = (message: string) => notify({ type: "proxy-problem", message });
+  const enqueue = (step: () => Promise<void>) => {
+    tail = tail.then(step).catch((error: unknown) => onProblem(reasonOf(error)));
+    return tail;
+  };
+  const stop = async () => {
+    await controller?.stop();
+    controller = undefined;
+  };
+
+  return {
+    prepare: () => {
+      if (dir === undefined || !table.settings) return () => undefined;
+      const settings = table.settings.ingress;
+      const services = settings ? routedServices(table) : [];
+      const update = async () => {
+        if (!settings) {
+          await stop();
+          if (mayHaveFiles) await emptyDirectory(join(dir, CONFIG_DIR));
+          mayHaveFiles = false;
+          return;
+        }
+        mayHaveFiles = true;
+        if (!controller) {
+          const { startProxyController } = await import("../proxy/controller.ts");
+          controller = startProxyController({ dir, onProblem });
+          if (certificates) controller.setCertificates(certificates);
+        }
+        controller.update({ settings, services, publishers: publishersOf(table, settings) });
+      };
+      return () => void enqueue(update);
+    },
+    settled: async () => {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      const timer = setTimeout(resolve, SETTLE_MS_MAX);
+      await Promise.race([tail.then(() => controller?.settled()), promise]);
+      clearTimeout(timer);
+    },
+    setCertificates: (next) => {
+      certificates = next;
+      controller?.setCertificates(next);
+    },
+    status: async () =>
+      (await controller?.status()) ?? {
+        isServing: false,
+        problem: "the node has not received the ingress settings",
+        certificateIds: [],
+        oldWorkers: 0,
+      },
+    metrics: async () => controller?.metrics(),
+    wipe: () =>
+      enqueue(async () => {
+        await stop();
+        certificates = undefined;
+        if (dir !== undefined) await rm(dir, { recursive: true, force: true });
+      }),
+    stop: () => enqueue(stop),
+  };
+}
+
+/** Returns the services that have routes, each with the addresses of the tasks that should get new requests. */
+export function routedServices(table: MeshTable): RoutedService[] {
+  const services = [...table.services.values()].filter(({ routes }) => routes !== undefined);
+  const ready = new Map(services.map(({ serviceId }) => [serviceId, [] as EndpointEntry[]]));
+  for (const endpoint of table.endpoints.values()) {
+    if (endpoint.isReady) ready.get(endpoint.serviceId)?.push(endpoint);
+  }
+  const networkById = new Map([...table.networks.values()].map((network) => [network.id, network]));
+  return services.map(({ serviceId, name, routes = [], balancing }) => {
+    const tasks = ready.get(serviceId) ?? [];
+    const local = balancing?.isLocalFirst
+      ? tasks.filter(({ nodeId }) => nodeId === table.settings?.nodeId)
+      : [];
+    return {
+      name,
+      routes,
+      hasAffinity: balancing?.hasAffinity === true,
+      addresses: (local.length > 0 ? local : tasks).flatMap(
+        (task) => publishAddressOf(task, networkById) ?? [],
+      ),
+    };
+  });
+}
+
+/** Returns the services that publish one of the proxy's ports. The mesh diverts such a port's connections to them. */
+function publishersOf(table: MeshTable, ports: { httpPort: number; httpsPort: number }) {
+  return [...table.services.values()].flatMap((service) =>
+    service.ports
+      .filter(({ protocol }) => protocol === "tcp")
+      .filter(({ publishedPort }) => [ports.httpPort, ports.httpsPort].includes(publishedPort))
+      .map(({ publishedPort }) => ({ serviceName: service.name, port: publishedPort })),
+  );
+}
+
+/** Keeps the directory itself, because a container may have mounted it. */
+async function emptyDirectory(dir: string): Promise<void> {
+  for (const name of await readdir(dir).catch(() => [])) {
+    await rm(join(dir, name), { recursive: true, force: true });
+  }
+}

@@ -1,0 +1,367 @@
+/**
+ * Keeps this node's HAProxy and its files in line with the routes, settings and certificates (DESIGN.md). Each pass
+ * reads the worker's actual state, so a new agent continues where the previous one stopped.
+ */
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { reasonOf } from "../../core/errors.ts";
+import {
+  type NodeIngressSettings,
+  PROXY_SERVICE_NAME,
+  type ProxyCertificate,
+} from "../../core/objects/ingress.ts";
+import { createCertificates } from "./certificates.ts";
+import { changesFor } from "./changes.ts";
+import { createProxyFiles } from "./files.ts";
+import { CONTAINER_DIR, RUN_DIR } from "./layout.ts";
+import { createRouteTotals } from "./metrics.ts";
+import {
+  type AssignedRoute,
+  assignBackends,
+  type BackendUse,
+  hasBackend,
+  NO_BACKEND_USE,
+  type PlannedRoute,
+  planRoutes,
+  type RoutedService,
+} from "./model.ts";
+import { occupiedPort, reload, reloadObstacle, SEE_LOGS } from "./reload.ts";
+import {
+  backendsIn,
+  describeStructure,
+  FLAGS_MAP,
+  parseDescription,
+  type Platform,
+  renderConfig,
+  renderMaps,
+  ROUTES_MAP,
+  settingsProblem,
+} from "./render.ts";
+import { createRuntime, type WorkerInfo, type WorkerState } from "./runtime.ts";
+import type { ProxyMetrics, ProxyStatus } from "./status.ts";
+
+/** How often the controller looks for a new container. */
+const POLL_MS = 500;
+/** How soon unfinished work is tried again: a withdrawn server's deletion, a postponed reload, a failed command. */
+const RETRY_MS = 2_000;
+const RELOAD_RETRY_MS = 30_000;
+/** After this long without a container, the node is taken to have no proxy task. */
+const ABANDONED_MS = 5 * 60_000;
+/** After this many starts without a worker, the certificates are suspected. Another image may reject one. */
+const FAILED_STARTS_MAX = 3;
+const PROBLEMS_SHOWN_MAX = 5;
+/** The user `haproxy` of the official image. */
+const WORKER_ID = 99;
+
+export type ProxyInput = {
+  settings: NodeIngressSettings;
+  services: readonly RoutedService[];
+  /** The services that publish one of the proxy's ports. */
+  publishers: readonly { serviceName: string; port: number }[];
+};
+
+export type ProxyOptions = {
+  dir: string;
+  /** Called once for each new problem. */
+  onProblem(message: string): void;
+  platform?: Platform;
+  abandonedMs?: number;
+};
+
+export type ProxyController = {
+  update(input: ProxyInput): void;
+  setCertificates(certificates: ProxyCertificate[]): void;
+  /** Resolves once a pass has handled all updates so far. */
+  settled(): Promise<void>;
+  status(): Promise<ProxyStatus>;
+  metrics(): Promise<ProxyMetrics>;
+  /** Leaves HAProxy and its files as they are. */
+  stop(): Promise<void>;
+};
+
+export function startProxyController(options: ProxyOptions): ProxyController {
+  const proxy = new ProxyReconciler(options);
+  let tail = Promise.resolve();
+  let isQueued = false;
+  let isStopped = false;
+  const schedule = () => {
+    if (isQueued || isStopped) return;
+    isQueued = true;
+    tail = tail.then(async () => {
+      isQueued = false;
+      if (!isStopped && (await proxy.pass()) === "again") schedule();
+    });
+  };
+  const timer = setInterval(schedule, POLL_MS);
+  let sampling: Promise<ProxyMetrics> | undefined;
+  return {
+    update: (input) => {
+      proxy.update(input);
+      schedule();
+    },
+    setCertificates: (certificates) => {
+      proxy.setCertificates(certificates);
+      schedule();
+    },
+    settled: () => tail,
+    status: () => proxy.status(),
+    metrics: () => {
+      // A sample must not overlap a pass, which can move backends or replace the worker.
+      if (!sampling) {
+        sampling = tail.then(() => proxy.metrics()).finally(() => (sampling = undefined));
+        tail = sampling.then(() => undefined);
+      }
+      return sampling;
+    },
+    stop: () => {
+      isStopped = true;
+      clearInterval(timer);
+      return tail;
+    },
+  };
+}
+
+type Desired = { settings: NodeIngressSettings; routes: PlannedRoute[] };
+
+class ProxyReconciler {
+  readonly #options: ProxyOptions;
+  readonly #platform: Platform;
+  readonly #files;
+  readonly #runtime;
+  readonly #certificates;
+  readonly #totals = createRouteTotals();
+  #input: ProxyInput | undefined;
+  /** The last input whose settings were valid. */
+  #valid: ProxyInput | undefined;
+  #pendingCertificates: ProxyCertificate[] | undefined;
+  /** When the next full pass is due, on the monotonic clock. */
+  #dueMs = 0;
+  #use: BackendUse = NO_BACKEND_USE;
+  /** Identifies the container and its worker. PIDs alone repeat in each container. */
+  #workerKey: string | undefined;
+  #container = { mark: undefined as number | undefined, seenMs: 0, failedStarts: 0 };
+  #served: Pick<ProxyStatus, "certificateIds" | "acmeThumbprint"> = { certificateIds: [] };
+  #failedReload = { description: "", retryMs: 0 };
+  #problems: string[] = [];
+
+  constructor(options: ProxyOptions) {
+    this.#options = options;
+    this.#platform = options.platform ?? {
+      dir: CONTAINER_DIR,
+      listenAddresses: existsSync("/proc/net/if_inet6") ? ["0.0.0.0", "::"] : ["0.0.0.0"],
+      workerId: WORKER_ID,
+    };
+    this.#files = createProxyFiles(options.dir);
+    this.#runtime = createRuntime(join(options.dir, RUN_DIR));
+    this.#certificates = createCertificates(this.#files.savedCertificates());
+  }
+
+  update(input: ProxyInput): void {
+    if (Bun.deepEquals(input, this.#input)) return;
+    this.#input = input;
+    const isValid = settingsProblem(input.settings) === undefined;
+    const settings = isValid ? input.settings : this.#valid?.settings;
+    if (settings) this.#valid = { ...input, settings };
+    this.#dueMs = 0;
+  }
+
+  setCertificates(certificates: ProxyCertificate[]): void {
+    this.#pendingCertificates = certificates;
+    this.#dueMs = 0;
+  }
+
+  /** Does the work that is due. Never rejects. */
+  async pass(): Promise<"again" | "done"> {
+    try {
+      const worker = await this.#findWorker();
+      const input = this.#valid;
+      if (!worker && this.#isAbandoned()) this.#files.remove();
+      else if (input && (performance.now() >= this.#dueMs || !this.#files.hasConfig())) {
+        this.#dueMs = Infinity;
+        if (this.#pendingCertificates) this.#certificates.replace(this.#pendingCertificates);
+        this.#pendingCertificates = undefined;
+        const { routes, problems } = planRoutes(input.services);
+        const desired = { settings: input.settings, routes };
+        const failures = await (worker ? this.#apply(worker, desired) : this.#prepare(desired));
+        this.#report([...failures, ...problems, ...this.#certificates.problems()]);
+        return this.#dueMs === 0 ? "again" : "done";
+      }
+    } catch (error) {
+      this.#dueMs = performance.now() + RETRY_MS;
+      this.#report([`failed to configure HAProxy: ${reasonOf(error)}`]);
+    }
+    return "done";
+  }
+
+  /** Returns the running worker, and makes a pass due if it or the container has changed. */
+  async #findWorker(): Promise<WorkerInfo | undefined> {
+    const mark = this.#files.startMark();
+    const worker = mark === undefined ? undefined : await this.#runtime.info();
+    const container = this.#container;
+    if (worker || mark !== container.mark) container.seenMs = performance.now();
+    if (worker) container.failedStarts = 0;
+    else if (mark !== container.mark) container.failedStarts += 1;
+    container.mark = mark;
+    const key = `${mark} ${worker?.pid}`;
+    if (key !== this.#workerKey) {
+      if (this.#workerKey !== undefined) this.#totals.reset();
+      this.#workerKey = key;
+      this.#dueMs = 0;
+    }
+    return worker;
+  }
+
+  #isAbandoned(): boolean {
+    const { mark, seenMs } = this.#container;
+    const limitMs = this.#options.abandonedMs ?? ABANDONED_MS;
+    return mark === undefined || performance.now() - seenMs > limitMs;
+  }
+
+  #retryIn(delayMs: number): void {
+    this.#dueMs = Math.min(this.#dueMs, delayMs === 0 ? 0 : performance.now() + delayMs);
+  }
+
+  #mapsOf(routes: readonly AssignedRoute[], { acmeThumbprint }: NodeIngressSettings) {
+    const names = this.#certificates.accepted().flatMap((certificate) => certificate.names);
+    return renderMaps(routes, names, acmeThumbprint);
+  }
+
+  /** Writes the files from which a container starts, and returns the description of their structure. */
+  async #write(
+    settings: NodeIngressSettings,
+    { routes, sizes }: ReturnType<typeof assignBackends>,
+  ) {
+    const structure = { settings, sizes, platform: this.#platform };
+    const maps = this.#mapsOf(routes, settings);
+    await this.#files.write(renderConfig(structure, routes), maps, this.#certificates.accepted());
+    this.#use = { sizes, backendOf: backendsIn(maps[ROUTES_MAP]), occupied: new Set() };
+    return describeStructure(structure);
+  }
+
+  async #prepare({ settings, routes }: Desired): Promise<string[]> {
+    this.#certificates.withoutWorker(this.#container.failedStarts > FAILED_STARTS_MAX);
+    this.#served = { certificateIds: [] };
+    await this.#write(settings, assignBackends(routes, this.#use));
+    return [];
+  }
+
+  /** Updates the running worker and the files. Returns the failures. */
+  async #apply(worker: WorkerInfo, { settings, routes }: Desired): Promise<string[]> {
+    const runtime = this.#runtime;
+    const state = await runtime.state();
+    const use = backendUseOf(worker, state);
+    const assignment = assignBackends(routes, use);
+    // The other routes wait for the reload that enlarges their pool.
+    const live = assignment.routes.filter(({ backend }) => hasBackend(use.sizes, backend));
+    if (this.#totals.isChangedBy(assignment.routes)) await this.#totals.sample(runtime);
+    this.#totals.assign(assignment.routes);
+    if (!(await this.#certificates.sync(runtime, state.certificates))) this.#retryIn(0);
+    const description = await this.#write(settings, assignment);
+
+    const maps = this.#mapsOf(live, settings);
+    const { commands, cleanup } = changesFor(state, live, maps);
+    const output = await runtime.run([...cleanup, ...commands]);
+    const after = commands.length + cleanup.length > 0 ? await runtime.state() : state;
+    const left = changesFor(after, live, maps);
+    const acmeThumbprint = after.maps[FLAGS_MAP].get("thumbprint");
+    this.#served = {
+      certificateIds: this.#certificates.accepted().map(({ id }) => id),
+      ...(acmeThumbprint === undefined ? {} : { acmeThumbprint }),
+    };
+    if (left.commands.length + left.cleanup.length > 0) this.#retryIn(RETRY_MS);
+    const failures =
+      left.commands.length === 0
+        ? []
+        : [`HAProxy did not apply "${left.commands[0]}": ${errorsIn(output)}`];
+    if (description === worker.description) return failures;
+    return [...(await this.#reload(worker, settings, description)), ...failures];
+  }
+
+  async #reload(worker: WorkerInfo, settings: NodeIngressSettings, description: string) {
+    const failed = `HAProxy failed to reload and keeps its previous settings: ${SEE_LOGS}`;
+    const last = this.#failedReload;
+    const isBackingOff = last.description === description && performance.now() < last.retryMs;
+    const obstacle = isBackingOff ? failed : await reloadObstacle(this.#runtime, worker, settings);
+    if (obstacle !== undefined) {
+      this.#retryIn(RETRY_MS);
+      return [obstacle];
+    }
+    await this.#totals.sample(this.#runtime);
+    const isReloaded = await reload(this.#runtime, worker);
+    this.#retryIn(0);
+    if (isReloaded && (await this.#runtime.info())?.description === description) return [];
+    this.#failedReload = { description, retryMs: performance.now() + RELOAD_RETRY_MS };
+    return [failed];
+  }
+
+  #report(problems: string[]): void {
+    const known = new Set(this.#problems);
+    const fresh = problems.filter((problem) => !known.has(problem));
+    if (fresh.length > 0) this.#options.onProblem(summarize(fresh));
+    this.#problems = problems;
+  }
+
+  async status(): Promise<ProxyStatus> {
+    const input = this.#input;
+    const ports = input ? [input.settings.httpPort, input.settings.httpsPort] : [];
+    const worker = await this.#runtime.info().catch(() => undefined);
+    const diverted = (input?.publishers ?? []).map(
+      ({ serviceName, port }) =>
+        `port ${port} is published by service ${serviceName}, which gets its connections: remove the published port and use ingress labels`,
+    );
+    const invalid = input && settingsProblem(input.settings);
+    const problems = [...(invalid === undefined ? [] : [invalid]), ...diverted];
+    if (!worker) {
+      const reason =
+        (await occupiedPort(ports)) ??
+        `the proxy is not running: see \`docker service ps ${PROXY_SERVICE_NAME}\``;
+      const problem = summarize([reason, ...problems, ...this.#problems]);
+      return { isServing: false, problem, certificateIds: [], oldWorkers: 0 };
+    }
+    problems.push(...this.#problems);
+    const processes = await this.#runtime.processes().catch(() => undefined);
+    return {
+      isServing:
+        diverted.length === 0 && Bun.deepEquals(parseDescription(worker.description).ports, ports),
+      ...(problems.length > 0 ? { problem: summarize(problems) } : {}),
+      haproxyVersion: worker.version,
+      ...this.#served,
+      oldWorkers: processes?.oldWorkers ?? 0,
+    };
+  }
+
+  /** Returns the last totals if HAProxy does not respond. */
+  async metrics(): Promise<ProxyMetrics> {
+    try {
+      if (await this.#findWorker()) {
+        await this.#totals.sample(this.#runtime);
+        const { oldWorkers } = await this.#runtime.processes();
+        return { isRunning: true, oldWorkers, routes: this.#totals.read() };
+      }
+    } catch (error) {
+      this.#report([`failed to read HAProxy's counters: ${reasonOf(error)}`]);
+      this.#retryIn(RETRY_MS);
+    }
+    return { isRunning: false, oldWorkers: 0, routes: this.#totals.read() };
+  }
+}
+
+function backendUseOf(worker: WorkerInfo, state: WorkerState): BackendUse {
+  return {
+    sizes: parseDescription(worker.description).sizes,
+    backendOf: backendsIn(state.maps[ROUTES_MAP]),
+    occupied: new Set([...state.servers.keys()].map((id) => id.slice(0, id.indexOf("/")))),
+  };
+}
+
+/** Returns the lines of a worker's output that do not confirm a command. */
+function errorsIn(output: string): string {
+  const errors = output.split("\n").filter((line) => !/^$|registered|deleted|still/.test(line));
+  return summarize([...new Set(errors)]);
+}
+
+function summarize(problems: readonly string[]): string {
+  const more = problems.length - PROBLEMS_SHOWN_MAX;
+  const shown = problems.slice(0, PROBLEMS_SHOWN_MAX);
+  return [...shown, ...(more > 0 ? [`and ${more} more`] : [])].join("; ");
+}

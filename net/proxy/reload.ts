@@ -1,0 +1,55 @@
+/** Replaces HAProxy's worker, if that cannot harm the running one. */
+import { readFile } from "node:fs/promises";
+import { PROXY_SERVICE_NAME, type ProxySettings } from "../../core/objects/ingress.ts";
+import { findProcesses, parseListeners } from "../sockets/listeners.ts";
+import { FLAGS_MAP, parseDescription, RELAY_FLAG } from "./render.ts";
+import type { Runtime, WorkerInfo } from "./runtime.ts";
+
+const RELOAD_TIMEOUT_MS = 60_000;
+const POLL_MS = 20;
+
+export const SEE_LOGS = `see \`docker service logs ${PROXY_SERVICE_NAME}\``;
+
+/** Describes the first of the ports on which a process listens, or returns undefined if all are free. */
+export async function occupiedPort(ports: readonly number[]): Promise<string | undefined> {
+  if (ports.length === 0) return undefined;
+  const tables = ["tcp", "tcp6"].map((name) =>
+    readFile(`/proc/net/${name}`, "utf8").catch(() => ""),
+  );
+  const listeners = (await Promise.all(tables)).flatMap(parseListeners);
+  const listener = listeners.find(({ port }) => ports.includes(port));
+  if (!listener) return undefined;
+  const owner = (await findProcesses([listener.inode])).get(listener.inode) ?? "another process";
+  return `port ${listener.port} is in use by ${owner}: stop it, or choose another port with \`shoal ingress enable --http-port N --https-port N\``;
+}
+
+/** Returns the reason why a reload has to wait, or undefined if it can start. */
+export async function reloadObstacle(
+  runtime: Runtime,
+  worker: WorkerInfo,
+  { httpPort, httpsPort, oldWorkersMax }: ProxySettings,
+): Promise<string | undefined> {
+  const { oldWorkers } = await runtime.processes();
+  if (oldWorkers >= Math.max(1, oldWorkersMax)) {
+    return `a reload is waiting for one of ${oldWorkers} old workers to finish: wait, or raise --max-old-workers`;
+  }
+  // A new worker that cannot bind a port makes the running worker pause its listeners.
+  const { ports } = parseDescription(worker.description);
+  return occupiedPort([httpPort, httpsPort].filter((port) => !ports.includes(port)));
+}
+
+/** Reloads, and returns whether a new worker took over. Otherwise the old worker continues. */
+export async function reload(runtime: Runtime, worker: WorkerInfo): Promise<boolean> {
+  const { failedReloads } = await runtime.processes();
+  await runtime.ask(`add map ${FLAGS_MAP} ${RELAY_FLAG} 1`);
+  await runtime.reload();
+  for (const endMs = performance.now() + RELOAD_TIMEOUT_MS; performance.now() < endMs; ) {
+    const current = await runtime.info();
+    if (current?.pid !== worker.pid) return current !== undefined;
+    // The master does not respond while it parses the configuration.
+    const processes = await runtime.processes().catch(() => undefined);
+    if (processes && processes.failedReloads > failedReloads) break;
+    await Bun.sleep(POLL_MS);
+  }
+  return false;
+}

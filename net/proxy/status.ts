@@ -1,0 +1,35 @@
+/** The state of a node's HTTP proxy, as the rest of the agent sees it. */
+
+export type ProxyStatus = {
+  /** True if HAProxy is running on the configured ports. */
+  isServing: boolean;
+  /** Why the proxy is not serving, or which routes, certificates or settings it has not applied. */
+  problem?: string;
+  haproxyVersion?: string;
+  /** The certificates that the running proxy has loaded. */
+  certificateIds: string[];
+  /** The thumbprint with which the running proxy answers HTTP-01 challenges. */
+  acmeThumbprint?: string;
+  oldWorkers: number;
+};
+
+export const STATUS_CLASSES = ["1xx", "2xx", "3xx", "4xx", "5xx"] as const;
+export type RouteCounter =
+  | (typeof STATUS_CLASSES)[number]
+  | "receivedBytes"
+  | "sentBytes"
+  | "retries";
+
+export type RouteMetrics = {
+  serviceName: string;
+  host: string;
+  path: string;
+  /** Totals since the agent started. */
+  counters: Record<RouteCounter, number>;
+  activeRequests: number;
+  tasks: number;
+  /** The mean over the last 1,024 requests. */
+  responseTimeMs: number;
+};
+
+export type ProxyMetrics = { isRunning: boolean; oldWorkers: number; routes: RouteMetrics[] };

@@ -1,0 +1,40 @@
+/** Finds the TCP ports on which the host listens, and the processes that own them. */
+import { readdir, readFile, readlink } from "node:fs/promises";
+
+/** State LISTEN in /proc/net/tcp. */
+const LISTEN = "0A";
+/** How many processes are searched for the owner of a socket. */
+const PROCESSES_MAX = 4_096;
+const FILES_MAX = 4_096;
+
+/** Parses /proc/net/tcp or tcp6 into the listening ports and their socket inodes. */
+export function parseListeners(text: string): { port: number; inode: string }[] {
+  return text.split("\n").flatMap((line) => {
+    const fields = line.trim().split(/\s+/);
+    const [, local = "", , state] = fields;
+    const port = Number.parseInt(local.split(":").at(-1) ?? "", 16);
+    const inode = fields[9];
+    if (state !== LISTEN || !Number.isInteger(port) || inode === undefined) return [];
+    return [{ port, inode }];
+  });
+}
+
+/** Returns the name and PID of the process that owns each socket, by inode. */
+export async function findProcesses(inodes: readonly string[]): Promise<Map<string, string>> {
+  const found = new Map<string, string>();
+  const wanted = new Map(inodes.map((inode) => [`socket:[${inode}]`, inode]));
+  if (wanted.size === 0) return found;
+  const pids = (await readdir("/proc").catch(() => [])).filter((name) => /^\d+$/.test(name));
+  for (const pid of pids.slice(0, PROCESSES_MAX)) {
+    const files = await readdir(`/proc/${pid}/fd`).catch(() => []);
+    for (const file of files.slice(0, FILES_MAX)) {
+      const link = await readlink(`/proc/${pid}/fd/${file}`).catch(() => "");
+      const inode = wanted.get(link);
+      if (inode === undefined || found.has(inode)) continue;
+      const name = await readFile(`/proc/${pid}/comm`, "utf8").catch(() => "");
+      found.set(inode, `${name.trim() || "a process"} (pid ${pid})`);
+    }
+    if (found.size === wanted.size) break;
+  }
+  return found;
+}
