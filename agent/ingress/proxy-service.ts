@@ -20,9 +20,8 @@ const SECOND_NS = 1_000_000_000;
  */
 export function proxyServiceSpec(settings: IngressSettings): ServiceSpec {
   const { image, constraints } = settings;
-  return resolveContainerOptions({
+  const spec = resolveContainerOptions({
     Name: PROXY_SERVICE_NAME,
-    Labels: { [PROXY_LABEL]: "true" },
     Mode: { Global: {} },
     TaskTemplate: {
       ContainerSpec: {
@@ -55,4 +54,6 @@ export function proxyServiceSpec(settings: IngressSettings): ServiceSpec {
     // Two proxies cannot share a node's ports. A bad image stops the update at the first node.
     UpdateConfig: { Parallelism: 1, Order: "stop-first", FailureAction: "pause" },
   });
+  // The label comes last, because validation refuses it in a user's spec.
+  return { ...spec, Labels: { [PROXY_LABEL]: "true" } };
 }

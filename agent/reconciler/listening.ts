@@ -16,6 +16,7 @@ import type { UnixMs } from "../../core/ids.ts";
 import { listenMsOf } from "../../core/objects/listen.ts";
 import type { PortSeen, Task } from "../../core/objects/task.ts";
 import type { ObservedContainer } from "./observed.ts";
+import { declaredRoutes, hasRouteLabels } from "../../core/ingress/labels.ts";
 
 const EXPECTED_PORT_WAIT_MS = 60_000;
 const UNKNOWN_PORT_WAIT_MS = 5_000;
@@ -37,18 +38,33 @@ export function awaitedPorts(task: Task, container: ObservedContainer): string[]
   if (isJob || container.health !== undefined || container.pid === 0) return [];
   // With host networking, the task's sockets cannot be told apart from those of other processes.
   if (container.dockerNetworks.includes("host")) return [];
-  const published = task.ports ?? [];
-  if (published.length === 0) {
+  const served = [...(task.ports ?? []), ...routedPorts(task)];
+  if (served.length === 0) {
     const isDiscoverable = container.dockerNetworks.some((name) => !PLAIN_NETWORKS.includes(name));
     return isDiscoverable ? [ANY_PORT] : [];
   }
   const namesOf = (protocol: string) =>
-    published
+    served
       .filter(({ Protocol }) => Protocol === protocol)
       .map(({ TargetPort }) => TargetPort)
       .sort((a, b) => a - b)
       .map((port) => `${port}/${protocol}`);
   return [...new Set([...namesOf("tcp"), ...namesOf("udp")])].slice(0, PORTS_MAX);
+}
+
+/** Caches the parsed labels, because a starting task is polled many times per second. */
+const ROUTED_PORTS = new WeakMap<Task, { Protocol: "tcp"; TargetPort: number }[]>();
+
+/** Returns the ports to which the task's HTTP routes lead. */
+function routedPorts(task: Task) {
+  if (!hasRouteLabels(task.serviceLabels)) return [];
+  const known = ROUTED_PORTS.get(task);
+  if (known) return known;
+  const spec = { Labels: task.serviceLabels, EndpointSpec: { Ports: task.ports ?? [] } };
+  const numbers = new Set(declaredRoutes(spec).routes.map(({ port }) => port));
+  const ports = [...numbers].map((TargetPort) => ({ Protocol: "tcp" as const, TargetPort }));
+  ROUTED_PORTS.set(task, ports);
+  return ports;
 }
 
 /**

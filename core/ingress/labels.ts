@@ -4,7 +4,6 @@
  */
 import { type Route, ROUTE_PROTOCOLS, TLS_MODES } from "../objects/ingress.ts";
 import type { Labels } from "../objects/object-meta.ts";
-import type { ServiceSpec } from "../objects/service.ts";
 
 export const ROUTE_LABELS = {
   host: "shoal.ingress.host",
@@ -30,6 +29,12 @@ const CHALLENGE_PATH = "/.well-known/acme-challenge";
 /** The labels that describe one route, or several routes that differ only in their hostname. */
 type Group = { prefix: string; values: Partial<Record<Field, string>> };
 
+/** The parts of a service spec that routes depend on. */
+type RoutedSpec = {
+  Labels?: Labels;
+  EndpointSpec?: { Ports?: { Protocol?: string; TargetPort: number }[] };
+};
+
 export type DeclaredRoutes = { routes: Route[]; problems: string[] };
 
 export function isRouteLabel(label: string): boolean {
@@ -42,7 +47,7 @@ export function hasRouteLabels(labels: Labels | undefined): boolean {
 }
 
 /** Returns the valid routes, and a message for each group of labels that was left out. */
-export function declaredRoutes(spec: Pick<ServiceSpec, "Labels" | "EndpointSpec">): DeclaredRoutes {
+export function declaredRoutes(spec: RoutedSpec): DeclaredRoutes {
   const problems: string[] = [];
   const routes = new Map<string, Route>();
   for (const group of groupsOf(spec.Labels ?? {}, problems)) {
@@ -86,7 +91,7 @@ function groupsOf(labels: Labels, problems: string[]): Group[] {
   return [...groups.values()];
 }
 
-function parseGroup(group: Group, spec: Pick<ServiceSpec, "EndpointSpec">): Route[] | string {
+function parseGroup(group: Group, spec: RoutedSpec): Route[] | string {
   const { prefix, values } = group;
   const invalid = (field: Field, expected: string, value = values[field] ?? "") =>
     `label ${prefix}${field}: ${quote(value)} is not ${expected}`;
@@ -152,7 +157,7 @@ function parsePort(text: string): number | undefined {
 }
 
 /** Returns the target of the service's published TCP port, 80 if there is none, or undefined if there are several. */
-function defaultPort({ EndpointSpec }: Pick<ServiceSpec, "EndpointSpec">): number | undefined {
+function defaultPort({ EndpointSpec }: RoutedSpec): number | undefined {
   const ports = (EndpointSpec?.Ports ?? []).filter(({ Protocol = "tcp" }) => Protocol === "tcp");
   const [first = DEFAULT_PORT, second] = new Set(ports.map(({ TargetPort }) => TargetPort));
   return second === undefined ? first : undefined;

@@ -35,6 +35,7 @@ const NOT_RUN = new Map([
   ["shoal ui", "runs until it is stopped: test/lab/console.test.ts"],
   ["docker service update --label-add shoal.max-un", "test/lab/maintenance-etcd.test.ts"],
   ["shoal deploy --canary 1", "needs two versions of a stack: test/lab/canary.test.ts"],
+  ["shoal ingress enable", "needs an image and a CA: test/lab/ingress.test.ts"],
   ["shoal node retire", "would remove a host: test/lab/maintenance-etcd.test.ts"],
   ["shoal rebalance", "needs unbalanced services: test/lab/maintenance-rebalance.test.ts"],
   ["shoal volume backup", "needs a repository: test/lab/volume-backup.test.ts"],

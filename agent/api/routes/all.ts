@@ -11,6 +11,7 @@ import { SECRET_AND_CONFIG_ROUTES } from "./data-objects.ts";
 import { EVENT_LOG_ROUTES } from "./event-log.ts";
 import { EVENT_ROUTES } from "./events.ts";
 import { IMAGE_ROUTES } from "./images.ts";
+import { INGRESS_ROUTES } from "./ingress.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
@@ -45,6 +46,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...EVENT_LOG_ROUTES,
   ...EVENT_ROUTES,
   ...IMAGE_ROUTES,
+  ...INGRESS_ROUTES,
   ...LOG_ROUTES,
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,

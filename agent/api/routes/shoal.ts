@@ -20,6 +20,7 @@ import { isVisibleNetwork } from "../authz/stack-scope.ts";
 import { listenerNotes, meshPortsOf } from "./why-network.ts";
 import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
+import { explainIngress } from "./ingress.ts";
 
 /** How long `shoal why` waits for nodes to report port conflicts. They usually respond within a second. */
 const LISTENERS_WAIT_MS = 4_000;
@@ -268,6 +269,7 @@ export const SHOAL_ROUTES = [
         const service = explanation.kind === "service" ? view.service(explanation.id) : undefined;
         return { report: explanation, published: service ? meshPortsOf(service) : [] };
       });
+      await explainIngress(deps, report);
       if (published.length > 0) {
         const timeout = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
         // If the network check fails or times out, return the report without port conflicts.

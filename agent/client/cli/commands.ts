@@ -42,6 +42,7 @@ import type { UpgradeFlags } from "./upgrade.ts";
 import type { WhyFlags } from "./why.ts";
 import type { WipeFlags } from "./wipe.ts";
 import { addStackCommands } from "./stack-commands.ts";
+import { addIngressCommands } from "./ingress-commands.ts";
 
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addGlobalEndpointOptions(program);
@@ -73,6 +74,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addVolumeBackupCommands(volume);
   addClusterBackupCommands(program);
   addImageCommands(program);
+  addIngressCommands(program);
   addOperationCommands(program);
   addRevocationCommands(program);
   addCompletionCommands(program);

@@ -14,6 +14,7 @@ import { pathOf, send } from "./stack-api.ts";
 import type { StackChange } from "./stack-change.ts";
 import { rollbackSettings } from "./stack-submit.ts";
 import { followDeployment, stableSecondsOf, type WaitFlags, waitSecondsOf } from "./stack-wait.ts";
+import { reportRoutes } from "./deploy-routes.ts";
 
 export type DeployFlags = WaitFlags & {
   file?: string[];
@@ -85,6 +86,8 @@ export async function deployProject(
       ? `The canary of revision ${revision} is healthy. Finish with "shoal stack promote ${name}" or "shoal stack rollback ${name}".`
       : `Deployed ${name}: revision ${revision} is healthy.`,
   );
+  const routes = await reportRoutes(api, name, progress);
+  if (routes.length > 0) result["Routes"] = routes;
 }
 
 function readProject(flags: DeployFlags): Project {

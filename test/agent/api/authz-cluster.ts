@@ -24,6 +24,7 @@ import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
 import { tagValue } from "../../../agent/backups/snapshot-tags.ts";
 import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
+import { declaredRoutes } from "../../../core/ingress/labels.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is not a stack. */
@@ -214,7 +215,11 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
   });
   const service = cluster.service(id);
   // Slot 3 is beyond the replica count, so it can be forgotten.
-  cluster.ports.put("service", { ...service, slots: { 3: { nodeId: NODE_ID, addresses: {} } } });
+  const slots = { 3: { nodeId: NODE_ID, addresses: {} } };
+  const route = { "shoal.ingress.host": `${owner.replace("_", "-")}.test` };
+  const spec = { ...service.spec, Labels: { ...service.spec.Labels, ...route } };
+  const routing = { owner: Labels[STACK] ?? "", routes: declaredRoutes(spec).routes };
+  cluster.ports.put("service", { ...service, spec, slots, routing });
   const container = { id: String(OWNERS.indexOf(owner) + 1).repeat(64), pid: 1, exitCode: 0 };
   cluster.ports.put(
     "task",

@@ -386,6 +386,16 @@ const hostile: (() => Call)[] = [
     method: "GET",
     path: `/shoal/v1/stacks/${pick([`x${oddName()}/logs`, `shop/logs?${pick(["service", "since", "tail"])}=x${oddName()}x`])}`,
   }),
+  () => ({
+    method: "PUT",
+    path: "/shoal/v1/ingress",
+    body: pick([
+      badText(),
+      asJson({ Image: `${oddName()} x` }),
+      asJson({ HTTPPort: pick([0, 443, 65_536, 1.5, "80"]) }),
+      asJson({ ACME: pick([true, { Email: oddName() }, { Email: "a@b.test", CA: oddName() }]) }),
+    ]),
+  }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),
