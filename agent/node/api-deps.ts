@@ -271,7 +271,7 @@ function logDeps(life: Lifecycle, host: NodeHost): LogDeps {
 
 async function metrics(
   { now }: Lifecycle,
-  { options }: NodeHost,
+  { options, clock }: NodeHost,
   node: LocalNode,
 ): Promise<string> {
   const local = localComponentsOf(now);
@@ -291,10 +291,17 @@ async function metrics(
     node,
     isSessionOpen: sessionOf(now)?.isConnected() ?? false,
     ...(manager ? { raft: await manager.freshStatus(), nodes: manager.readLocal(nodeCounts) } : {}),
+    ...(manager ? await certificateMetrics(manager, clock.nowMs()) : {}),
     ...(meshStatus ? { meshRepairs: meshStatus.repairs } : {}),
     ...(connections ? { connections: connections.counts } : {}),
     ...(proxy?.metrics ? { proxy: proxy.metrics } : {}),
     residentBytes: process.memoryUsage.rss(),
     uptimeSeconds: process.uptime(),
   });
+}
+
+async function certificateMetrics(manager: ManagerComponents["manager"], nowMs: number) {
+  if (!manager.readLocal((view) => view.cluster()?.ingress)) return {};
+  const { certificateSamples } = await import("../certificates/metrics.ts");
+  return { ingressCertificates: manager.readLocal((view) => certificateSamples(view, nowMs)) };
 }

@@ -5,6 +5,7 @@
 import { join } from "node:path";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
+import { startCertificateLeader } from "../certificates/leader.ts";
 import { openEventLog } from "../event-log/event-log.ts";
 import { createLogRelay } from "../logs/legacy-relay.ts";
 import { startLevelController } from "../manager/level-controller.ts";
@@ -81,12 +82,25 @@ export function startManagerServices(
     tools: () => ({ random, vault, nowMs: host.clock.nowMs() }),
     log: log.child({ component: "deployments" }),
   });
+  const certificates = startCertificateLeader({
+    manager,
+    vault,
+    onChanges: (handler) => {
+      changeListeners.add(handler);
+      return () => void changeListeners.delete(handler);
+    },
+    askProxy: async (nodeId) => (await methods.proxies({ nodeId })).nodes[0],
+    nowMs: host.clock.nowMs,
+    random,
+    log: log.child({ component: "certificates" }),
+  });
   const imageSource = async () => (await host.images.get()).manager().source;
   return {
     methods,
     handlers: {
       ...check.handlers,
       ...forManagersOnly(methods, rpc),
+      "proxy-certificates": certificates.serve,
       "image-record": async (params) => (await imageSource())["image-record"](params),
       "image-chunk": async (params) => (await imageSource())["image-chunk"](params),
     },
@@ -123,10 +137,19 @@ export function startManagerServices(
     statusChanged: (status) => {
       clusterEvents.takeStatus(status);
       deployments.checkLeadership();
+      certificates.checkLeadership();
     },
     eventLog,
     stop: async () => {
-      for (const part of [operations, deployments, level, check, meshKeys, lockController])
+      for (const part of [
+        operations,
+        deployments,
+        certificates,
+        level,
+        check,
+        meshKeys,
+        lockController,
+      ])
         part.stop();
       clusterEvents.clear();
       specVersions.clear();

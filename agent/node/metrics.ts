@@ -7,6 +7,7 @@ import type { NodeState } from "../../core/objects/node.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { type ProxyMetrics, type RouteMetrics, STATUS_CLASSES } from "../../net/proxy/status.ts";
+import type { CertificateSample } from "../certificates/metrics.ts";
 import type { LocalNode } from "./lifecycle/node-api.ts";
 
 export type NodeMetrics = {
@@ -17,6 +18,8 @@ export type NodeMetrics = {
   raft?: RaftStatus;
   /** The number of nodes in each state, from this manager's copy of the cluster state. Absent on workers. */
   nodes?: NodeCounts;
+  /** The certificate of each routed hostname. Absent on workers, and while ingress is disabled. */
+  ingressCertificates?: CertificateSample[];
   /**
    * How many routes, devices and firewall rules the agent has restored after something else changed them, by kind.
    * Counted since the agent started. Absent outside a cluster.
@@ -151,6 +154,19 @@ export function renderMetrics(metrics: NodeMetrics): string {
       [{ value: inWave }],
     );
   }
+  const { ingressCertificates = [] } = metrics;
+  add(
+    "shoal_ingress_certificate_expiry_seconds",
+    "gauge",
+    "Expiry of a routed hostname's certificate as Unix time, or 0 if it has none. Managers only.",
+    ingressCertificates.map(({ labels, expirySeconds }) => ({ labels, value: expirySeconds })),
+  );
+  add(
+    "shoal_ingress_certificate_failures",
+    "gauge",
+    "Consecutive failed attempts to obtain a routed hostname's certificate. Managers only.",
+    ingressCertificates.map(({ labels, failures }) => ({ labels, value: failures })),
+  );
   add(
     "shoal_mesh_repairs_total",
     "counter",

@@ -108,12 +108,12 @@ export function readCertificateStatuses(
 }
 
 function failureText(
-  { message, retryAtMs, retryAfterMs }: AcmeFailure,
+  { message, retryAtMs, mustWaitUntilMs }: AcmeFailure,
   host: string,
   nowMs: UnixMs,
 ): string {
   const next = `${message}. The next attempt is ${retryAtMs > nowMs ? `in ${roughDuration(retryAtMs - nowMs)}` : "due"}`;
-  return (retryAfterMs ?? 0) <= nowMs
+  return (mustWaitUntilMs ?? 0) <= nowMs
     ? `${next}; to retry now, run "shoal ingress cert renew ${host}"`
     : `${next}, because the CA has asked shoal to wait`;
 }

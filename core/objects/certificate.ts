@@ -29,7 +29,7 @@ export type AcmeFailure = {
   count: number;
   retryAtMs: UnixMs;
   /** The end of the CA's `Retry-After`, which an admin cannot shorten. */
-  retryAfterMs?: UnixMs;
+  mustWaitUntilMs?: UnixMs;
   directoryUrl: string;
   /** Identifies the ACME settings that were in use. Other settings are tried without waiting for `retryAtMs`. */
   settingsDigest: string;

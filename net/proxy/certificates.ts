@@ -11,9 +11,9 @@ import { CERTIFICATE_LIST } from "./render.ts";
 import type { Runtime } from "./runtime.ts";
 
 /** A command and its payload must fit in HAProxy's buffer of 16 KiB. */
-const PEM_LENGTH_MAX = 15_000;
+export const PEM_LENGTH_MAX = 15_000;
 /** HAProxy's limit on the words in a line of a certificate list is 2,048, and its buffer applies here too. */
-const NAMES_LENGTH_MAX = 8_000;
+export const NAMES_LENGTH_MAX = 8_000;
 /** How long one pass loads certificates, so that many of them do not delay a change of routes. */
 const LOAD_MS_MAX = 250;
 

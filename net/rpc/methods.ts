@@ -7,6 +7,7 @@ import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
 import type { ManagerList, RaftStatus } from "../../core/threads/protocol.ts";
+import { certificateRequest, type CertificateUpdate } from "./certificate-schemas.ts";
 import {
   type MethodDeclaration,
   type MethodTypes,
@@ -310,6 +311,12 @@ const PROTOCOL_METHODS = {
     role: "worker",
     params: blobDigests,
     result: returns<{ digests: string[] }>(),
+  },
+  /** Waits for the next change of the ingress certificates. Only a node with a proxy task may call it. */
+  "proxy-certificates": {
+    role: "worker",
+    params: certificateRequest,
+    result: returns<CertificateUpdate>(),
   },
   /** Returns the record of a cluster image. Every manager of feature level 3 responds, also without a quorum. */
   "image-record": {

@@ -9,7 +9,7 @@ import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
 import { run, tryRun } from "./command.ts";
 import { hostAddress, namespacePath, ROUTER_ADDRESS } from "./fabric.ts";
 import type { Lab } from "./lab.ts";
-import { end, launch, makeControlGroup, readProcessId, signal, untilReady } from "./processes.ts";
+import { end, launch, makeControlGroup, readProcessId, untilReady } from "./processes.ts";
 
 export type PebbleOptions = {
   /** The address of every hostname that has no record from `setAddresses`. @default the first host's */
@@ -31,8 +31,9 @@ export type Pebble = {
   setDnsFailure(host: string, isFailing: boolean): Promise<void>;
   orderCount(): number;
   issuedCount(): number;
-  /** Suspends or resumes Pebble's DNS server. An order cannot get past its validation in between. */
-  holdValidations(isHeld: boolean): void;
+  validationCount(): number;
+  /** Drops Pebble's connections to port 80, or stops doing so. A validation that is held for 10 seconds or more may fail. */
+  holdValidations(isHeld: boolean): Promise<void>;
   stop(): Promise<void>;
 };
 
@@ -139,8 +140,6 @@ export async function startPebble(
   };
   const countInLog = (text: string) =>
     readFileSync(join(dir, "pebble.log"), "utf8").split(text).length - 1;
-  const holdValidations = (isHeld: boolean) =>
-    signal(readProcessId(pidPath("dns")), isHeld ? "SIGSTOP" : "SIGCONT");
   return {
     directoryUrl,
     directoryCaPath,
@@ -153,9 +152,16 @@ export async function startPebble(
       manageDns(isFailing ? "set-servfail" : "clear-servfail", { host }),
     orderCount: () => countInLog("Added order "),
     issuedCount: () => countInLog("Issued certificate serial "),
-    holdValidations,
+    validationCount: () => countInLog("Pulled a task from the Tasks queue"),
+    holdValidations: async (isHeld) => {
+      await run([
+        ...inRouter,
+        "iptables",
+        isHeld ? "-A" : "-D",
+        ..."OUTPUT -p tcp --dport 80 -j DROP".split(" "),
+      ]);
+    },
     stop: async () => {
-      holdValidations(false);
       await Promise.all(["pebble", "dns"].map((name) => end(readProcessId(pidPath(name)), 5_000)));
     },
   };

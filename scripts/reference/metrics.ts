@@ -25,6 +25,9 @@ const LEADER: Required<NodeMetrics> = {
     ],
   },
   nodes: { states: { ready: 1, unknown: 0, disconnected: 0, down: 0 }, inWave: 0 },
+  ingressCertificates: [
+    { labels: { service: "web", host: "a.test" }, expirySeconds: 0, failures: 0 },
+  ],
   meshRepairs: { route: 1 },
   connections: [{ serviceName: "web", family: "ipv4", face: "8080/tcp", connections: 1 }],
   proxy: {

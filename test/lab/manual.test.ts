@@ -36,6 +36,7 @@ const NOT_RUN = new Map([
   ["docker service update --label-add shoal.max-un", "test/lab/maintenance-etcd.test.ts"],
   ["shoal deploy --canary 1", "needs two versions of a stack: test/lab/canary.test.ts"],
   ["shoal ingress enable", "needs an image and a CA: test/lab/ingress.test.ts"],
+  ["shoal ingress cert", "needs a CA: test/lab/certificates.test.ts"],
   ["shoal node retire", "would remove a host: test/lab/maintenance-etcd.test.ts"],
   ["shoal rebalance", "needs unbalanced services: test/lab/maintenance-rebalance.test.ts"],
   ["shoal volume backup", "needs a repository: test/lab/volume-backup.test.ts"],

@@ -12,6 +12,7 @@ import { EVENT_LOG_ROUTES } from "./event-log.ts";
 import { EVENT_ROUTES } from "./events.ts";
 import { IMAGE_ROUTES } from "./images.ts";
 import { INGRESS_ROUTES } from "./ingress.ts";
+import { INGRESS_CERTIFICATE_ROUTES } from "./ingress-certificates.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
@@ -47,6 +48,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...EVENT_ROUTES,
   ...IMAGE_ROUTES,
   ...INGRESS_ROUTES,
+  ...INGRESS_CERTIFICATE_ROUTES,
   ...LOG_ROUTES,
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,

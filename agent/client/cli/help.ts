@@ -12,6 +12,7 @@ import builds from "../../manual/builds.md" with { type: "text" };
 import canary from "../../manual/canary.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
 import ingress from "../../manual/ingress.md" with { type: "text" };
+import certificates from "../../manual/certificates.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
 import configuration from "../../manual/configuration.md" with { type: "text" };
@@ -54,6 +55,7 @@ export const PAGES: Record<Topic, string> = {
   canary,
   deploy,
   ingress,
+  certificates,
   images,
   stateful,
   volumes,

@@ -1,6 +1,7 @@
 /** Defines `shoal ingress`. */
 import { type Command, Option } from "commander";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { addIngressCertCommands } from "./ingress-cert-commands.ts";
 import type { EnableFlags } from "./ingress.ts";
 
 export function addIngressCommands(program: Command): void {
@@ -70,4 +71,5 @@ export function addIngressCommands(program: Command): void {
         await listIngress(api, flags);
       }),
     );
+  addIngressCertCommands(ingress);
 }

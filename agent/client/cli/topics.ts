@@ -10,6 +10,7 @@ export const TOPICS = [
   "ingress",
   "services",
   "stacks",
+  "certificates",
   "builds",
   "canary",
   "images",

@@ -235,6 +235,7 @@ export function createNodeHost(options: NodeOptions, { now, ask }: LifecycleCore
           confirmedMs: clock.confirmedMs,
         },
         loadClusterImage: async (reference) => (await images.get()).load(reference),
+        leaderConnection: () => sessionOf(now)?.connection(),
         onContainerGone: attachments.containerGone,
         onVolumesChanged: volumes.volumesChanged,
         onStatuses: ({ statuses, areAll }) => sessionOf(now)?.reportStatuses(statuses, areAll),

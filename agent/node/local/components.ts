@@ -31,6 +31,7 @@ import { filterForMesh, filterForReconciler } from "../session/assignment-filter
 import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
 import { createSite } from "./site.ts";
+import { type NodeDeps, startNodeCertificates } from "../../certificates/node.ts";
 import { readEngineDns } from "../../host/engine-dns.ts";
 import { createEngine } from "../../engine/client.ts";
 import type { ImageSpec } from "../../reconciler/image.ts";
@@ -120,6 +121,8 @@ type LocalOptions = OfflineOptions & {
   meshBackend: "auto" | BackendName;
   /** Loads an image that the cluster stores into the engine. */
   loadClusterImage?(reference: string): Promise<void>;
+  /** Returns the connection over which the certificates of the HTTP proxy are fetched. */
+  leaderConnection?: NodeDeps["connection"];
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
   /** Called when a volume may have been created or removed. */
@@ -247,9 +250,15 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     await stopAll();
     throw error;
   }
+  const certificates = startNodeCertificates({
+    dataDir,
+    connection: () => options.leaderConnection?.(),
+    publish: (list) => components.setProxyCertificates(list),
+    log,
+  });
   /** This node's ID, taken from the `settings` item that the leader sends. */
   let nodeId: NodeId | undefined;
-  return {
+  const components: LocalComponents = {
     assign: ({ type, put, removed, isAckWanted }, applied) => {
       for (const { kind, body } of put) if (kind === "settings") ({ nodeId } = body);
       const change = {
@@ -258,6 +267,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
         removed,
       };
       site?.assign({ type, put, removed });
+      certificates.assign({ type, put, removed });
       reconciler.notify({ ...change, put: filterForReconciler(put, nodeId) });
       const mark = isAckWanted ? { mark: acks.expect(applied) } : {};
       mesh.notify({ ...change, put: filterForMesh(put), ...mark });
@@ -277,6 +287,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     stop: async (wipe) => {
       offline.stop();
       await site?.end();
+      await certificates.stop(wipe);
       if (!wipe) {
         // Leave the DNS thread running, so that it answers queries until the process exits.
         await stopBoth();
@@ -299,6 +310,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       if (failures.length > 0) throw failures[0];
     },
   };
+  return components;
 }
 
 /** Ends the process if one of the threads dies. */

@@ -128,6 +128,8 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /shoal/v1/cluster-backup/snapshots",
       "PUT,DELETE /shoal/v1/ingress",
       "GET,POST,DELETE /shoal/v1/revocations",
+      "GET,POST,DELETE /shoal/v1/ingress/certificates",
+      "POST /shoal/v1/ingress/certificates/renew",
       "POST /shoal/v1/cluster-backup/run",
       "POST /swarm/{init,join,leave,unlock,update}",
       "GET /shoal/v1/{backup,program,nodes/:id/program,vault}",

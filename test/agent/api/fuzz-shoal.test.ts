@@ -383,6 +383,24 @@ const hostile: (() => Call)[] = [
     path: `/shoal/v1/revocations?${pick(["user", "serial"])}=${oddName()}`,
   }),
   () => ({
+    method: "POST",
+    path: "/shoal/v1/ingress/certificates",
+    body: pick([
+      badText(),
+      "{}",
+      asJson({ Certificate: oddName(), Name: oddName() }),
+      asJson({
+        Certificate: `-----BEGIN CERTIFICATE-----\n${oddName()}\n-----END CERTIFICATE-----`,
+      }),
+    ]),
+  }),
+  () => ({ method: "DELETE", path: `/shoal/v1/ingress/certificates?name=${oddName()}` }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/ingress/certificates/renew",
+    body: pick([badText(), asJson({ Hostname: pick([1, "", oddName()]) })]),
+  }),
+  () => ({
     method: "GET",
     path: `/shoal/v1/stacks/${pick([`x${oddName()}/logs`, `shop/logs?${pick(["service", "since", "tail"])}=x${oddName()}x`])}`,
   }),

@@ -1,0 +1,92 @@
+/** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
+import { createSelector } from "../../core/certificates/select.ts";
+import type { UnixMs } from "../../core/ids.ts";
+import {
+  type CertificateState,
+  readCertificateStatuses,
+} from "../../core/ingress/certificate-status.ts";
+import {
+  type Certificate,
+  certificatesByName,
+  type CertificateSource,
+} from "../../core/objects/certificate.ts";
+import type { ClusterView } from "../../core/store/view.ts";
+import { tlsHostsOf } from "./catalog.ts";
+import { renewalTimeOf } from "./plan.ts";
+
+export type CertificateInfo = {
+  Name: string;
+  /** Absent for a routed hostname for which nothing has been ordered or added. */
+  Source?: CertificateSource;
+  Hostnames: string[];
+  State: CertificateState;
+  /** The routed hostnames that depend on this certificate. */
+  UsedBy: string[];
+  Issuer?: string;
+  ExpiresAt?: string;
+  RenewsAt?: string;
+  /** True from the request for an order until it has succeeded or failed. */
+  IsOrdering: boolean;
+  /** The reason and the remedy, if the certificate is missing or needs attention. */
+  Problem?: string;
+};
+
+export function routedHosts(view: ClusterView): Map<string, string> {
+  return new Map(view.services().flatMap(tlsHostsOf));
+}
+
+export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateInfo[] {
+  const certificates = view.certificates();
+  const select = createSelector(certificates, nowMs);
+  const records = certificatesByName(certificates, "acme");
+  const statusOf = readCertificateStatuses(view, nowMs);
+  const hosts = routedHosts(view);
+  const users = Map.groupBy(hosts.keys(), (host) => select(host) ?? records.get(host));
+
+  const missing = (users.get(undefined) ?? []).map((host): CertificateInfo => {
+    const { state, message } = statusOf(host, hosts.get(host));
+    return {
+      Name: host,
+      Hostnames: [host],
+      State: state,
+      UsedBy: [host],
+      IsOrdering: state === "pending",
+      Problem: message,
+    };
+  });
+  const stored = certificates.map((certificate): CertificateInfo => {
+    const UsedBy = users.get(certificate) ?? [];
+    const [host] = UsedBy;
+    const status = host === undefined ? undefined : statusOf(host, hosts.get(host));
+    const { issued, order, failure, isRenewalRequested, source } = certificate;
+    const isRenewed = status !== undefined && source === "acme";
+    const isWanted = !issued || order !== undefined || isRenewalRequested === true;
+    return {
+      ...describeCertificate(certificate),
+      State: issued ? (issued.notAfterMs > nowMs ? "valid" : "expired") : (status?.state ?? "none"),
+      UsedBy,
+      ...(isRenewed && issued ? { RenewsAt: new Date(renewalTimeOf(issued)).toISOString() } : {}),
+      IsOrdering: isRenewed && isWanted && !failure,
+      ...(status && (status.state !== "valid" || status.needsAttention)
+        ? { Problem: status.message }
+        : {}),
+    };
+  });
+  return [...stored, ...missing].sort((a, b) => a.Name.localeCompare(b.Name, "en"));
+}
+
+export function describeCertificate({
+  name,
+  source,
+  names,
+  issued,
+}: Pick<Certificate, "name" | "source" | "names" | "issued">) {
+  return {
+    Name: name,
+    Source: source,
+    Hostnames: names,
+    ...(issued
+      ? { Issuer: issued.issuer, ExpiresAt: new Date(issued.notAfterMs).toISOString() }
+      : {}),
+  };
+}
