@@ -68,6 +68,8 @@ if [ "$scope" = tests ]; then
   need openssh-server sshd
   need openssh-client ssh-keygen
   need sudo sudo
+  # Records the command lines of shoal node add.
+  need strace strace
   # The ingress tests: an ACME server with its DNS server, and clients for HTTP/2 and load.
   need pebble pebble pebble-challtestsrv
   need nghttp2-client h2load

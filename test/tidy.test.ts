@@ -90,11 +90,15 @@ describe("tidy", () => {
     };
     const wrong = sources.flatMap((path) => {
       const from = path.split("/")[0] ?? "";
-      return imports(path)
-        .filter((target) => target.startsWith("."))
-        .map((target) => normalize(join(dirname(path), target)))
-        .filter((target) => !(mayImport[from] ?? []).includes(target.split("/")[0] ?? ""))
-        .map((target) => `${path}: imports ${target}`);
+      return (
+        imports(path)
+          .filter((target) => target.startsWith("."))
+          .map((target) => normalize(join(dirname(path), target)))
+          // The client embeds the installer as text.
+          .filter((target) => target !== "scripts/install.sh")
+          .filter((target) => !(mayImport[from] ?? []).includes(target.split("/")[0] ?? ""))
+          .map((target) => `${path}: imports ${target}`)
+      );
     });
     expect(wrong).toEqual([]);
   });

@@ -131,7 +131,7 @@ function select({ host, context }: EndpointFlags, env: Env): Selection | undefin
   return envHost ? fromAddress(envHost, "DOCKER_HOST") : undefined;
 }
 
-function currentContext(env: Env): string {
+export function currentContext(env: Env): string {
   const path = join(dockerConfigDir(env), "config.json");
   try {
     const config = parseDockerJson(path, readOptionalFile(path) ?? "", configSchema);
@@ -151,11 +151,20 @@ function currentContext(env: Env): string {
   }
 }
 
-function fromContext(name: string, env: Env): Selection {
-  const selectedBy = `Docker context ${JSON.stringify(name)}`;
+/** Returns the locations of a context's files in the Docker CLI's store. */
+export function contextPaths(name: string, env: Env): { store: string; meta: string; tls: string } {
   const store = join(dockerConfigDir(env), "contexts");
   const id = createHash("sha256").update(name).digest("hex");
-  const path = join(store, "meta", id, "meta.json");
+  return {
+    store,
+    meta: join(store, "meta", id, "meta.json"),
+    tls: join(store, "tls", id, "docker"),
+  };
+}
+
+function fromContext(name: string, env: Env): Selection {
+  const selectedBy = `Docker context ${JSON.stringify(name)}`;
+  const { store, meta: path, tls: dir } = contextPaths(name, env);
   const text = readOptionalFile(path);
   if (text === undefined) {
     throw invalid(
@@ -166,7 +175,6 @@ function fromContext(name: string, env: Env): Selection {
   const docker = parseDockerJson(path, text, contextSchema).Endpoints?.docker;
   if (!docker?.Host)
     throw invalid(selectedBy, `${path} has no Docker endpoint; recreate the context`);
-  const dir = join(store, "tls", id, "docker");
   return {
     address: docker.Host,
     context: name,

@@ -1,12 +1,13 @@
 /**
  * Connects to a cluster over SSH as the Docker CLI does: each connection runs `docker system dial-stdio` on the remote
- * host. Callers use a local Unix socket that forwards to those processes.
+ * host. Callers use a local Unix socket that forwards to those processes. Also runs other commands on a host.
  */
 import { type ChildProcess, type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
 import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { Readable } from "node:stream";
 import { ClusterError } from "../../core/errors.ts";
 import { createResponseReader } from "../api/proxy/response-reader.ts";
 import { destroyWhenGone } from "../host/socket-peer.ts";
@@ -15,7 +16,15 @@ import { destroyWhenGone } from "../host/socket-peer.ts";
  * An ssh:// endpoint. `path` is the path of shoal's socket on the remote host. It is needed because the default Docker
  * socket there usually belongs to the engine.
  */
-export type SshTarget = { type: "ssh"; host: string; user?: string; port?: string; path: string };
+export type SshTarget = {
+  type: "ssh";
+  host: string;
+  user?: string;
+  port?: string;
+  path: string;
+  /** Runs the remote command with sudo. The password is sent on standard input. */
+  sudo?: { password?: string };
+};
 
 /** Limits the concurrent SSH connections, because each needs one local process and two remote processes. */
 const CONNECTIONS_MAX = 16;
@@ -24,6 +33,11 @@ const CONNECT_TIMEOUT_S = 10;
 const STDERR_LENGTH_MAX = 4_000;
 /** The shell's exit code for "command not found". */
 const NOT_FOUND = 127;
+/** The exit code of ssh when the connection fails. */
+export const SSH_FAILED = 255;
+const STDOUT_LENGTH_MAX = 1_000_000;
+const KEEPALIVE_S = 15;
+const CHUNK_BYTES = 256 * 1024;
 
 /** Restricts the characters of an address, so that it cannot inject ssh options or shell commands. */
 const ADDRESS =
@@ -49,12 +63,124 @@ export function sshName({ host, user, port }: SshTarget): string {
   return `ssh://${user === undefined ? "" : `${user}@`}${authority}${port === undefined ? "" : `:${port}`}`;
 }
 
-/** Builds the ssh arguments. BatchMode prevents a password prompt on every connection. */
-function argumentsOf({ host, user, port, path }: SshTarget): string[] {
-  const options = ["-T", "-o", "BatchMode=yes", "-o", `ConnectTimeout=${CONNECT_TIMEOUT_S}`];
+/** Builds the ssh arguments. The remote user's shell interprets `command`. */
+function argumentsOf(
+  { host, user, port }: SshTarget,
+  settings: string[],
+  command: string,
+): string[] {
+  const options = [...settings, `ConnectTimeout=${CONNECT_TIMEOUT_S}`].flatMap((it) => ["-o", it]);
   if (user !== undefined) options.push("-l", user);
   if (port !== undefined) options.push("-p", port);
-  return [...options, "--", host, "docker", "--host", `unix://${path}`, "system", "dial-stdio"];
+  return ["-T", ...options, "--", host, command];
+}
+
+/** @throws {ClusterError} with code `unavailable` if ssh is not installed. */
+function findSsh(target: SshTarget): string {
+  const program = Bun.which("ssh", { PATH: process.env["PATH"] ?? "" });
+  if (program !== null) return program;
+  throw new ClusterError(
+    "unavailable",
+    `Cannot reach the cluster at ${sshName(target)}: ssh is not installed on this machine`,
+  );
+}
+
+const cleanups = new Set<() => void>();
+let isWatchingExit = false;
+
+/** Runs `cleanup` when this process exits or is terminated, unless it has been deleted from `cleanups`. */
+function cleanUpAtExit(cleanup: () => void): void {
+  cleanups.add(cleanup);
+  if (isWatchingExit) return;
+  isWatchingExit = true;
+  const runAll = () => cleanups.forEach((each) => each());
+  process.once("exit", runAll);
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    process.once(signal, () => {
+      runAll();
+      process.kill(process.pid, signal);
+    });
+  }
+}
+
+/** Starts a remote command. BatchMode prevents a password prompt on every connection. */
+function spawnSsh(
+  target: SshTarget,
+  command: string,
+  settings: string[] = [],
+): ChildProcessWithoutNullStreams {
+  const { sudo } = target;
+  // With -k, sudo always reads the password, which would otherwise become the command's input.
+  const prefix = sudo?.password === undefined ? "sudo -n " : "sudo -k -S -p '' ";
+  const args = argumentsOf(
+    target,
+    ["BatchMode=yes", ...settings],
+    sudo ? prefix + command : command,
+  );
+  const ssh = spawn(findSsh(target), args);
+  // Ignore write errors: if ssh exits early, its exit code gives the reason.
+  ssh.stdin.on("error", () => undefined);
+  if (sudo?.password !== undefined) ssh.stdin.write(`${sudo.password}\n`);
+  return ssh;
+}
+
+/** `code` is null if the command timed out. Only the end of long output is kept. */
+export type SshResult = { code: number | null; stdout: string; stderr: string };
+
+/**
+ * Runs a command on the target, without prompts. `onSent` receives the number of input bytes sent so far.
+ * @throws {ClusterError} with code `unavailable` if ssh is not installed.
+ */
+export async function runSsh(
+  target: SshTarget,
+  command: string,
+  options: { input?: readonly Uint8Array[]; timeoutMs: number; onSent?(bytes: number): void },
+): Promise<SshResult> {
+  const ssh = spawnSsh(target, command, [`ServerAliveInterval=${KEEPALIVE_S}`]);
+  const stop = () => void ssh.kill();
+  cleanUpAtExit(stop);
+  const output = { stdout: "", stderr: "" };
+  for (const [name, max] of [
+    ["stdout", STDOUT_LENGTH_MAX],
+    ["stderr", STDERR_LENGTH_MAX],
+  ] as const) {
+    ssh[name].setEncoding("utf8").on("data", (text: string) => {
+      output[name] = (output[name] + text).slice(-max);
+    });
+  }
+  Readable.from(chunksOf(options.input ?? [], options.onSent), { highWaterMark: 1 }).pipe(
+    ssh.stdin,
+  );
+  const { promise, resolve } = Promise.withResolvers<number | null>();
+  const timer = setTimeout(() => resolve(null), options.timeoutMs);
+  ssh.once("close", (code) => resolve(code ?? SSH_FAILED));
+  ssh.once("error", (error) => {
+    output.stderr = error.message;
+    resolve(SSH_FAILED);
+  });
+  const code = await promise;
+  clearTimeout(timer);
+  stop();
+  cleanups.delete(stop);
+  return { code, ...output };
+}
+
+function* chunksOf(parts: readonly Uint8Array[], onSent?: (bytes: number) => void) {
+  let sent = 0;
+  for (const part of parts) {
+    for (let at = 0; at < part.length; at += CHUNK_BYTES) {
+      const chunk = part.subarray(at, at + CHUNK_BYTES);
+      yield chunk;
+      sent += chunk.length;
+      onSent?.(sent);
+    }
+  }
+}
+
+/** Logs in once with the terminal attached, so that ssh itself can ask whether to accept an unknown host key. */
+export async function askForHostKey(target: SshTarget): Promise<void> {
+  const args = argumentsOf(target, ["NumberOfPasswordPrompts=0"], "true");
+  await Bun.spawn([findSsh(target), ...args], { stdio: ["inherit", "ignore", "inherit"] }).exited;
 }
 
 type SshConnection = {
@@ -78,13 +204,7 @@ const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head
  * @throws {ClusterError} with code `unavailable` if ssh is not installed.
  */
 export function openSshSocket(target: SshTarget): string {
-  const program = Bun.which("ssh", { PATH: process.env["PATH"] ?? "" });
-  if (program === null) {
-    throw new ClusterError(
-      "unavailable",
-      `Cannot reach the cluster at ${sshName(target)}: ssh is not installed on this machine`,
-    );
-  }
+  findSsh(target);
   const dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
   const path = join(dir, "docker.sock");
   const connections = new Set<SshConnection>();
@@ -104,7 +224,8 @@ export function openSshSocket(target: SshTarget): string {
       connections.delete(idle);
       idle.client.destroy();
     }
-    const connection = openSshConnection(client, spawn(program, argumentsOf(target)), (reason) =>
+    const ssh = spawnSsh(target, `docker --host unix://${target.path} system dial-stdio`);
+    const connection = openSshConnection(client, ssh, (reason) =>
       refuse(client, `Cannot reach the cluster at ${sshName(target)}: ${reason}`),
     );
     connections.add(connection);
@@ -114,17 +235,10 @@ export function openSshSocket(target: SshTarget): string {
     });
   };
   net.createServer({ allowHalfOpen: true }, serve).listen(path).unref();
-  const end = () => {
+  cleanUpAtExit(() => {
     for (const { ssh } of connections) ssh.kill();
     rmSync(dir, { recursive: true, force: true });
-  };
-  process.once("exit", end);
-  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-    process.once(signal, () => {
-      end();
-      process.kill(process.pid, signal);
-    });
-  }
+  });
   return path;
 }
 
@@ -148,10 +262,8 @@ function openSshConnection(
   ssh.stderr.on("data", (text: Buffer) => {
     stderr = (stderr + text.toString()).slice(-STDERR_LENGTH_MAX);
   });
-  // Ignore write errors: if ssh exits early, its exit code gives the reason.
-  ssh.stdin.on("error", () => undefined);
   ssh.on("close", (code) => {
-    if (connection.state === "requested") refuse(reasonOf(code, stderr));
+    if (connection.state === "requested") refuse(sshFailure(code, stderr));
     else client.end();
   });
   client.pipe(ssh.stdin);
@@ -162,7 +274,7 @@ function openSshConnection(
 }
 
 /** Derives the reason for a failure from the last line of ssh's error output. */
-function reasonOf(code: number | null, stderr: string): string {
+export function sshFailure(code: number | null, stderr: string): string {
   const last = stderr.trim().split("\n").at(-1)?.trim() || `ssh exited with code ${code}`;
   if (/Permission denied|Host key/.test(last)) {
     return `${last} (SSH must log in without a prompt: use a key and accept the host key first)`;

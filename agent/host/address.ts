@@ -18,6 +18,11 @@ const CONTAINER_INTERFACES =
  */
 const OTHERS_BRIDGES = /^(podman|cni|virbr|lxdbr|lxcbr|incusbr|nerdctl|vmnet|vboxnet)/;
 
+/** Reports whether other hosts could know this host by an address of the interface. */
+export function isHostInterface(name: string): boolean {
+  return !CONTAINER_INTERFACES.test(name) && !OTHERS_BRIDGES.test(name);
+}
+
 export function localInterfaces(): Interfaces {
   const found: Interfaces = {};
   for (const [name, addresses] of Object.entries(networkInterfaces())) {

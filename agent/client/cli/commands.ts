@@ -28,6 +28,7 @@ import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { refuseHostCommandsOutsideLinux } from "./host-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
+import { addClusterCreateCommand } from "./provision-commands.ts";
 import { addRevocationCommands } from "./revocation-commands.ts";
 import { addVolumeMoveCommand } from "./volume-move-commands.ts";
 import { addSlotCommands } from "./slot-commands.ts";
@@ -60,6 +61,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
     );
   program.addHelpText("after", `\nManual: shoal help <topic>. Topics: ${TOPICS.join(", ")}`);
 
+  addClusterCreateCommand(program);
   addDeployCommand(program);
   addInspectionCommands(program);
   addSocketAndNetworkCommands(program);

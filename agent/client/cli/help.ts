@@ -10,6 +10,7 @@ import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
 import besideSwarm from "../../manual/beside-swarm.md" with { type: "text" };
 import builds from "../../manual/builds.md" with { type: "text" };
 import canary from "../../manual/canary.md" with { type: "text" };
+import cluster from "../../manual/cluster.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
 import ingress from "../../manual/ingress.md" with { type: "text" };
 import certificates from "../../manual/certificates.md" with { type: "text" };
@@ -43,6 +44,7 @@ import { type Topic, TOPIC_ALIASES, TOPICS } from "./topics.ts";
 
 export const PAGES: Record<Topic, string> = {
   install,
+  cluster,
   migration,
   "beside-swarm": besideSwarm,
   upgrade,

@@ -2,6 +2,7 @@
 import { type Command, Option } from "commander";
 import { requireDryRunForJson } from "./dry-run-json.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { addNodeAddCommand } from "./provision-commands.ts";
 
 export type PlanFlags = { dryRun?: boolean; yes?: boolean; detach?: boolean; json?: boolean };
 
@@ -19,7 +20,8 @@ export function addMaintenanceCommands(program: Command): void {
 
   const node = program
     .command("node")
-    .description("Retire or resume nodes; see docker node for other tasks");
+    .description("Add, retire or resume nodes; see docker node for other tasks");
+  addNodeAddCommand(node);
   withPlan(node.command("retire"))
     .description("Move a node's volumes to other nodes, and then drain, demote and remove the node")
     .argument("<node>", "Name, ID or ID prefix")

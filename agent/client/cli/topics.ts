@@ -1,6 +1,7 @@
 /** The manual's help topics. The pages themselves are in help.ts, so that only `shoal help` loads them. */
 export const TOPICS = [
   "install",
+  "cluster",
   "migration",
   "beside-swarm",
   "upgrade",

@@ -1,0 +1,79 @@
+/**
+ * From three servers to HTTPS in two commands: `bun scripts/journey.ts [--binary FILE]`. Needs root.
+ *
+ * It builds a release archive, unpacks it on a client without Docker, and runs `shoal cluster create` and `shoal
+ * deploy` against three lab hosts with systemd, Docker and sshd. Pebble is the ACME server. It prints the duration of
+ * each step, and always removes the lab. `--binary` packs an existing binary instead of compiling one.
+ */
+import { parseArgs } from "node:util";
+import {
+  buildArchive,
+  createArguments,
+  deploy,
+  HOSTNAME,
+  prepareScene,
+  runShoal,
+  verifyHttps,
+  verifyOneOrder,
+} from "./journey/steps.ts";
+import { removeLab } from "./lab/lab.ts";
+import { createSystemdLab, type SystemdLab } from "./lab/systemd-lab.ts";
+
+const { values: flags } = parseArgs({ options: { binary: { type: "string" } } });
+const labName = `j${process.pid.toString(36)}`;
+const durations: string[] = [];
+
+async function step<T>(title: string, run: () => Promise<T>): Promise<T> {
+  console.log(`==> ${title}`);
+  const startedMs = performance.now();
+  const result = await run();
+  durations.push(`${((performance.now() - startedMs) / 1_000).toFixed(1).padStart(6)} s  ${title}`);
+  return result;
+}
+
+async function journey(lab: SystemdLab): Promise<void> {
+  const archive = await step("build the release archive", () => buildArchive(lab, flags.binary));
+  const scene = await step("start sshd and Pebble, and unpack the client", () =>
+    prepareScene(lab, archive),
+  );
+  const create = createArguments(scene);
+  console.log(await step(`shoal ${create.slice(0, 7).join(" ")}`, () => runShoal(scene, create)));
+  console.log(await step("shoal deploy", () => deploy(scene)));
+  for (const host of lab.hosts)
+    await step(`curl https://${HOSTNAME}/ through ${host.name}`, () => verifyHttps(scene, host));
+  console.log(await runShoal(scene, ["ingress", "ls"]));
+  verifyOneOrder(scene);
+}
+
+async function showLogs(lab: SystemdLab): Promise<void> {
+  for (const host of lab.hosts) {
+    const log = await host.journal("--unit=shoal", "--output=cat", "--lines=30");
+    console.error(`\n--- agent log of ${host.name}\n${log}`);
+  }
+}
+
+let isStopping = false;
+for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+  process.on(signal, () => {
+    if (isStopping) return;
+    isStopping = true;
+    console.error(`\nStopped by ${signal}; removing the lab`);
+    void removeLab(labName).finally(() => process.exit(130));
+  });
+}
+
+const lab = await step("boot three hosts with Docker", () =>
+  createSystemdLab({ name: labName, hosts: 3 }),
+);
+try {
+  await journey(lab);
+} catch (error) {
+  if (!isStopping) await showLogs(lab);
+  console.error(error);
+  process.exitCode = 1;
+} finally {
+  await step("remove the lab", () => lab.down());
+}
+console.log(`\n${durations.join("\n")}`);
+if (!process.exitCode)
+  console.log("\nThe certificate is valid through all three hosts, and exactly one was ordered.");
