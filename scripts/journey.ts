@@ -38,7 +38,7 @@ async function journey(lab: SystemdLab): Promise<void> {
   );
   const create = createArguments(scene);
   console.log(await step(`shoal ${create.slice(0, 7).join(" ")}`, () => runShoal(scene, create)));
-  console.log(await step("shoal deploy", () => deploy(scene)));
+  console.log(await step("shoal deploy --yes", () => deploy(scene)));
   for (const host of lab.hosts)
     await step(`curl https://${HOSTNAME}/ through ${host.name}`, () => verifyHttps(scene, host));
   console.log(await runShoal(scene, ["ingress", "ls"]));

@@ -84,7 +84,8 @@ export function deploy(scene: Scene): Promise<string> {
         shoal.ingress.port: "80"
 `;
   writeFileSync(join(dir, "compose.yaml"), compose);
-  return runShoal(scene, ["deploy"], dir);
+  // There is no terminal on which to confirm the plan.
+  return runShoal(scene, ["deploy", "--yes"], dir);
 }
 
 /**

@@ -13,8 +13,8 @@ import { onEachHost, type Problem, runScript } from "./remote.ts";
 /** Longer than the agent's own timeouts for a join. */
 const RESPONSE_TIMEOUT_MS = 120_000;
 const READY_TIMEOUT_MS = 120_000;
-/** A node that has just joined may still be setting up its network. */
-const DOCTOR_TIMEOUT_MS = 20_000;
+/** How long errors and warnings may take to clear, because a new node may still be setting up its network. */
+const SETTLE_MS = { errors: 20_000, warnings: 5_000 };
 const POLL_MS = 500;
 
 /**
@@ -152,13 +152,15 @@ async function poll<T>(what: string, read: () => Promise<T | undefined>): Promis
   }
 }
 
-/** Runs `shoal net doctor` until it finds no errors or the time is up, and returns the last report. */
+/** Runs `shoal net doctor` until it finds nothing or the time is up, and returns the last report. */
 export async function checkNetwork(manager: ApiClient): Promise<NetReport> {
-  const deadlineMs = performance.now() + DOCTOR_TIMEOUT_MS;
+  const startedMs = performance.now();
   for (;;) {
     const report = (await (await manager.request("/shoal/v1/net/doctor")).json()) as NetReport;
-    if (report.errors === 0 || performance.now() > deadlineMs) return report;
-    await Bun.sleep(4 * POLL_MS);
+    const settleMs = report.errors > 0 ? SETTLE_MS.errors : SETTLE_MS.warnings;
+    if (report.errors + report.warnings === 0 || performance.now() - startedMs > settleMs)
+      return report;
+    await Bun.sleep(2 * POLL_MS);
   }
 }
 
