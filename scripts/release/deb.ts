@@ -18,9 +18,16 @@ const COMPLETION_PATHS = {
   fish: "usr/share/fish/vendor_completions.d/shoal.fish",
 } as const;
 
-const COPYRIGHT = `Copyright the shoal maintainers. shoal has no public licence.
+const copyright = (date: Date) => `Copyright ${date.getUTCFullYear()} the shoal maintainers. shoal has no public licence.
 
 The binary contains third-party software. Its licences are in THIRD-PARTY-NOTICES.txt.gz in this directory.
+`;
+
+const LINTIAN_OVERRIDES = `# The binary is Bun's prebuilt runtime with shoal's code appended, so it cannot be relinked or stripped.
+shoal: embedded-library
+shoal: hardening-no-pie
+shoal: hardening-no-relro
+shoal: unstripped-binary-or-object
 `;
 
 /** Returns the path of the package, which is in `workDir`. Tests pass a `version` to stand in for a later release. */
@@ -40,7 +47,8 @@ export async function packDeb(
   for (const shell of ["bash", "zsh", "fish"] as const)
     stage(COMPLETION_PATHS[shell], COMPLETION_SCRIPTS[shell]);
   stage("usr/share/man/man1/shoal.1.gz", manPage(date));
-  stage("usr/share/doc/shoal/copyright", COPYRIGHT);
+  stage("usr/share/doc/shoal/copyright", copyright(date));
+  stage("usr/share/lintian/overrides/shoal", LINTIAN_OVERRIDES);
   stage("usr/share/doc/shoal/THIRD-PARTY-NOTICES.txt.gz", thirdPartyNotices());
   stage("usr/share/doc/shoal/changelog.gz", changelog(version, date));
 

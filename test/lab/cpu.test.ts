@@ -2,8 +2,9 @@
 import { expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { LONG_HANG_MS, run, tryRun } from "../../scripts/lab/command.ts";
+import { run, tryRun } from "../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
+import { release } from "../../scripts/release.ts";
 import { describeLab, waitFor } from "./lab.ts";
 
 const SCRIPTS = join(import.meta.dir, "../../scripts");
@@ -70,11 +71,11 @@ describeLab("x86-64 CPU levels", { hosts: 1, tools: ["qemu-x86_64"], ...onX64 },
 });
 
 describeLab("arm64", { hosts: 1, isFullOnly: true, tools: ["qemu-aarch64"], ...onX64 }, (lab) => {
-  test("the binary creates a cluster, publishes a service and resolves its name", async () => {
+  test("the archive's binary creates a cluster, publishes a service and resolves its name", async () => {
     const host = lab().host(1);
-    const binary = join(lab().dir, "shoal-arm64");
-    const build = [process.execPath, join(SCRIPTS, "build.ts"), "--arm64", "--outfile", binary];
-    await run(build, { timeoutMs: LONG_HANG_MS });
+    const [archive = ""] = await release({ only: ["linux-arm64"], out: lab().dir });
+    await run(["tar", "--extract", "--file", archive, "--directory", lab().dir]);
+    const binary = join(archive.replace(/\.tar\.gz$/, ""), "shoal");
     const wrapper = join(lab().dir, "shoal-emulated");
     const emulate = `exec qemu-aarch64 -cpu cortex-a53 -L /usr/aarch64-linux-gnu ${binary} "$@"`;
     writeFileSync(wrapper, `#!/bin/sh\n${emulate}\n`, { mode: 0o755 });

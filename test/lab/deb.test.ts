@@ -12,6 +12,7 @@ import {
 import { run } from "../../scripts/lab/command.ts";
 import { packDeb } from "../../scripts/release/deb.ts";
 import { OWN_PLATFORM } from "../../scripts/release/platforms.ts";
+import { fullTest } from "../fixtures/full.ts";
 import { waitFor } from "./lab.ts";
 import { describeSystemdLab, type SystemdHost, type SystemdLab } from "./systemd-lab.ts";
 
@@ -45,6 +46,8 @@ const succeeded = { code: 0, text: expect.any(String) };
 const failedWith = (pattern: RegExp) => ({ code: 100, text: expect.stringMatching(pattern) });
 
 const sh = (host: SystemdHost, script: string) => host.run(["sh", "-ec", script]);
+/** apt would spend seconds of every run on the lists of a mirror that the lab cannot reach. */
+const dropPackageLists = (host: SystemdHost) => sh(host, "rm -f /var/lib/apt/lists/*Packages*");
 const agentBinary = (host: SystemdHost) =>
   sh(host, "readlink /proc/$(systemctl show --value --property=MainPID shoal)/exe");
 const shoalFiles = (host: SystemdHost, dirs: string) =>
@@ -72,6 +75,7 @@ describeSystemdLab("the Debian package", { hosts: 1 }, (lab) => {
   let deb = "";
   let container = "";
   beforeAll(async () => {
+    await dropPackageLists(host());
     deb = await packageOf(lab(), sharedPath(lab(), "shoal"));
   });
 
@@ -134,7 +138,7 @@ describeSystemdLab("the Debian package", { hosts: 1 }, (lab) => {
     expect(await sh(host(), "ls /run /var/lib; ip link")).not.toMatch(/shoal|shmesh/);
   });
 
-  test("an older or failing package leaves an installation by install.sh running", async () => {
+  fullTest("an older or failing package leaves an installation by install.sh running", async () => {
     await host().install();
     const older = await packageOf(lab(), brokenBinary(lab(), "0.2.10"), "0.2.10");
     expect(await apt(host(), "install", older)).toEqual(failedWith(/newer than this package/));
@@ -156,6 +160,7 @@ describeSystemdLab(
   (lab) => {
     let deb = "";
     beforeAll(async () => {
+      await Promise.all(lab().hosts.map(dropPackageLists));
       deb = await packageOf(lab(), sharedPath(lab(), "shoal"));
     });
 

@@ -17,6 +17,8 @@ const NOT_RUN = new Map([
   ["./install.sh --binary ./shoal", "needs systemd: test/lab/install.test.ts"],
   ["shoal cluster create", "needs hosts with sshd: test/lab/journey.test.ts"],
   ["shoal node add", "needs hosts with sshd: test/lab/journey.test.ts"],
+  ["./install.sh   ", "needs systemd: test/lab/systemd-install.test.ts"],
+  ["apt install ./shoal", "needs systemd: test/lab/deb.test.ts"],
   ["systemctl reboot", "needs systemd: test/lab/systemd-shutdown.test.ts"],
   ["systemctl stop shoal", "needs systemd: test/lab/systemd-install.test.ts"],
   ["shoal upgrade --to", "needs a second binary: test/lab/site-upgrade.test.ts"],

@@ -51,6 +51,18 @@ describe("install.sh", () => {
     expect(statSync(join(root, "var/lib/shoal")).mode & 0o777).toBe(0o700);
   });
 
+  test("generates the completions of a binary that comes without them", async () => {
+    const [root, wrapper] = [newRoot(), join(workDir, "wrapper")];
+    const main = join(import.meta.dir, "../../agent/main.ts");
+    writeFileSync(wrapper, `#!/bin/sh\nexec '${process.execPath}' '${main}' "$@"\n`);
+    await install("--binary", wrapper, "--root", root);
+    const path = join(root, "usr/local/share/zsh/site-functions/_shoal");
+    expect(readFileSync(path, "utf8")).toStartWith("#compdef shoal");
+    // The completions would not work with a version that lacks the command.
+    await install("--binary", binary, "--root", root);
+    expect(existsSync(path)).toBe(false);
+  });
+
   test("configures systemd-networkd, if installed, to keep foreign routing rules", async () => {
     const root = newRoot();
     mkdirSync(join(root, "usr/lib/systemd"), { recursive: true });

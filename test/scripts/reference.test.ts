@@ -10,6 +10,7 @@ import { DEFAULT_RPC_PORT } from "../../agent/host/address.ts";
 import { CONTAINER_OPTIONS } from "../../agent/specs/options/container-options.ts";
 import { DYNAMIC_PORT_MAX, DYNAMIC_PORT_MIN } from "../../core/allocator/ports.ts";
 import { CLUSTER_REGISTRY } from "../../core/objects/image.ts";
+import { VERSION } from "../../agent/host/version.ts";
 import { OWN_LEVEL } from "../../core/store/levels.ts";
 import { DNS_SERVER_PORT, LAYER_PORT, NEIGHBOUR_PORT } from "../../net/mesh/plan/names.ts";
 import { regenerate, SECTIONS } from "../../scripts/reference.ts";
@@ -80,6 +81,6 @@ describe("the reference", () => {
   });
 
   test("gives the current feature level in the version skew policy", () => {
-    expect(PAGES.upgrade).toContain(`| Current | ${OWN_LEVEL} |`);
+    expect(PAGES.upgrade).toContain(`| ${VERSION.version} | ${OWN_LEVEL} |`);
   });
 });

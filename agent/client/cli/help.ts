@@ -32,6 +32,7 @@ import migration from "../../manual/migration.md" with { type: "text" };
 import network from "../../manual/network.md" with { type: "text" };
 import ports from "../../manual/ports.md" with { type: "text" };
 import reboots from "../../manual/reboots.md" with { type: "text" };
+import releases from "../../manual/releases.md" with { type: "text" };
 import security from "../../manual/security.md" with { type: "text" };
 import services from "../../manual/services.md" with { type: "text" };
 import stacks from "../../manual/stacks.md" with { type: "text" };
@@ -48,6 +49,7 @@ export const PAGES: Record<Topic, string> = {
   migration,
   "beside-swarm": besideSwarm,
   upgrade,
+  releases,
   reboots,
   maintenance,
   "volume-moves": volumeMoves,

@@ -5,6 +5,7 @@ export const TOPICS = [
   "migration",
   "beside-swarm",
   "upgrade",
+  "releases",
   "reboots",
   "maintenance",
   "deploy",
