@@ -762,9 +762,10 @@ adopt_local_binary() {
   remove_documentation
 }
 
-# Images and some administrators forbid packages to start services; see invoke-rc.d(8).
+# Images and some administrators keep packages from starting services, with a mask or with policy-rc.d.
 may_start() {
   runs_systemd || return 1
+  [ "$(systemctl is-enabled shoal 2>/dev/null)" != masked ] || return 1
   [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d shoal start || [ $? != 101 ]
 }
 

@@ -18,7 +18,9 @@ const COMPLETION_PATHS = {
   fish: "usr/share/fish/vendor_completions.d/shoal.fish",
 } as const;
 
-const copyright = (date: Date) => `Copyright ${date.getUTCFullYear()} the shoal maintainers. shoal has no public licence.
+const copyright = (
+  date: Date,
+) => `Copyright ${date.getUTCFullYear()} the shoal maintainers. shoal has no public licence.
 
 The binary contains third-party software. Its licences are in THIRD-PARTY-NOTICES.txt.gz in this directory.
 `;
@@ -73,7 +75,7 @@ export async function packDeb(
 
 const gzip = (text: string) => Bun.gzipSync(text, { level: 9 });
 
-/** The Docker CLI is only recommended, because some releases of docker.io contain it and others do not. */
+/** Each engine brings its own CLI. Naming the CLI here could make apt replace the installed engine with another. */
 function control(fields: { version: string; architecture: string; installedSize: number }): string {
   return `Package: shoal
 Version: ${fields.version}
@@ -81,7 +83,7 @@ Architecture: ${fields.architecture}
 Maintainer: ${MAINTAINER}
 Installed-Size: ${fields.installedSize}
 Depends: libc6 (>= 2.17), docker-ce (>= 5:20.10) | docker.io (>= 20.10) | moby-engine (>= 20.10), iptables, iproute2, kmod, procps
-Recommends: docker-ce-cli | docker-cli | moby-cli, nftables, rsync
+Recommends: nftables, rsync
 Section: admin
 Priority: optional
 Description: container orchestrator with Docker Swarm's API

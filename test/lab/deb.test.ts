@@ -211,7 +211,10 @@ describeSystemdLab(
       await sh(host, "printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin /usr/sbin/policy-rc.d");
       expect(await apt(host, "install", deb)).toEqual(succeeded);
       expect(await state()).toBe("inactive\nenabled\n");
-      await sh(host, "rm /usr/sbin/policy-rc.d; dpkg --purge shoal");
+      await sh(host, "rm /usr/sbin/policy-rc.d; dpkg --purge shoal; systemctl mask shoal");
+      expect(await apt(host, "install", deb)).toEqual(succeeded);
+      expect(await state()).toBe("inactive\nmasked\n");
+      await sh(host, "dpkg --purge shoal; systemctl unmask shoal");
 
       await host.run(["docker", "swarm", "init", "--advertise-addr", host.address]);
       expect(await apt(host, "install", deb)).toEqual({

@@ -110,7 +110,9 @@ test("a cached runtime that does not match the lock file is deleted, not used", 
   mkdirSync(cache);
   const tarball = join(cache, `bun-${Bun.version}-darwin-arm64.tgz`);
   writeFileSync(tarball, "truncated");
-  await expect(unpackRuntime("darwin-arm64", workDir, cache)).rejects.toThrow("did not match");
+  expect(await unpackRuntime("darwin-arm64", workDir, cache).catch(String)).toContain(
+    "did not match",
+  );
   expect(readdirSync(cache)).toEqual([]);
 });
 
