@@ -13,9 +13,9 @@ const SHOP = "shop.example.test";
 let lab: Lab;
 let pebble: Pebble;
 
-/** Runs a command on the client machine with the user's certificate. */
+/** Runs a command on the worker, as a remote client of the manager with the user's certificate. */
 async function as(user: string, ...command: string[]) {
-  const { code, stdout, stderr } = await lab.client.tryRun([
+  const { code, stdout, stderr } = await lab.host(2).tryRun([
     "env",
     `DOCKER_HOST=tcp://${lab.host(1).address}:${API_PORT}`,
     "DOCKER_TLS_VERIFY=1",
