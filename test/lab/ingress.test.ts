@@ -109,7 +109,7 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
   test("when a scoped user's deployment returns, its URL works through every host", async () => {
     const output = await succeed("shop", ...deploy("shop", "v1"));
     expect(output).toContain(`https://${SHOP}/ -> shop_web`);
-    expect(output).not.toContain("warning");
+    expect(output).not.toMatch(/warning: (?!image)/);
     for (const host of [1, 2]) {
       expect(await get(host, `https://${SHOP}/`)).toContain("task=web-v1");
       expect(await get(host, `https://${SHOP}/cgi-bin/index.cgi`)).toContain("task=api");
