@@ -15,13 +15,15 @@ let pebble: Pebble;
 
 /** Runs a command on the worker, as a remote client of the manager with the user's certificate. */
 async function as(user: string, ...command: string[]) {
-  const { code, stdout, stderr } = await lab.host(2).tryRun([
-    "env",
-    `DOCKER_HOST=tcp://${lab.host(1).address}:${API_PORT}`,
-    "DOCKER_TLS_VERIFY=1",
-    `DOCKER_CERT_PATH=${join(lab.dir, "api", `client-${user}`)}`,
-    ...command,
-  ]);
+  const { code, stdout, stderr } = await lab
+    .host(2)
+    .tryRun([
+      "env",
+      `DOCKER_HOST=tcp://${lab.host(1).address}:${API_PORT}`,
+      "DOCKER_TLS_VERIFY=1",
+      `DOCKER_CERT_PATH=${join(lab.dir, "api", `client-${user}`)}`,
+      ...command,
+    ]);
   return { code, text: stdout + stderr };
 }
 
@@ -94,8 +96,9 @@ describeLab("HTTP ingress", { hosts: 2 }, (made) => {
     const { code, text } = await as(
       "admin",
       ..."shoal ingress enable --acme-email ops@example.test".split(" "),
-      ...["--acme-directory", pebble.directoryUrl, "--acme-ca", pebble.directoryCaPath],
-      ...["--image", PROXY_IMAGE],
+      `--acme-directory=${pebble.directoryUrl}`,
+      `--acme-ca=${pebble.directoryCaPath}`,
+      `--image=${PROXY_IMAGE}`,
     );
     const reason = /No proxy is serving on h2: .*port 80/i;
     expect([code, text]).toEqual([1, expect.stringMatching(reason)]);

@@ -1,14 +1,12 @@
 /** Routes that enable, describe and disable the HTTP ingress (../../ingress/DESIGN.md). */
 import { newId } from "../../../core/ids.ts";
 import { proxyServiceOf } from "../../../core/ingress/proxy-service.ts";
+import type { Service } from "../../../core/objects/service.ts";
+import type { ClusterView } from "../../../core/store/view.ts";
 import { disableActions, enableActions } from "../../ingress/changes.ts";
-import { type ProxyInfo, proxyInfos, proxyProblems } from "../../ingress/proxy-status.ts";
-import { type RouteInfo, routeInfos } from "../../ingress/route-status.ts";
-import {
-  ingressRequestSchema,
-  type IngressSettingsInfo,
-  settingsInfo,
-} from "../../ingress/settings.ts";
+import { problemsOf } from "../../ingress/problems.ts";
+import { type IngressStatus, ingressStatus } from "../../ingress/status.ts";
+import { ingressRequestSchema, settingsInfo } from "../../ingress/settings.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { readBody } from "../../specs/request/body.ts";
 import { sealedAuth } from "../../specs/validate/service-change.ts";
@@ -21,17 +19,6 @@ import { route } from "./route.ts";
 import type { WhyReport } from "./why.ts";
 
 const PATH = "/shoal/v1/ingress";
-const DISABLED = 'Ingress is disabled, so no route is served: run "shoal ingress enable"';
-
-export type IngressStatus = {
-  Enabled: boolean;
-  /** Absent while ingress is disabled, and for users who are limited to some stacks. */
-  Settings?: IngressSettingsInfo;
-  Proxies: ProxyInfo[];
-  Routes: RouteInfo[];
-  /** Problems that affect all routes. */
-  Problems: string[];
-};
 
 export const INGRESS_ROUTES = [
   route({
@@ -47,25 +34,13 @@ export const INGRESS_ROUTES = [
     },
     handler: async (c, { deps }) => {
       const stack = c.req.query("stack");
-      const { settings, Routes } = await deps.read((view) => {
-        const services = scopedView(view)
+      const select = (view: ClusterView) =>
+        scopedView(view)
           .services()
-          .filter(({ routing }) => !stack || routing?.owner === stack);
-        return {
-          settings: view.cluster()?.ingress,
-          Routes: routeInfos(view, services, deps.nowMs()),
-        };
-      });
+          .filter(({ routing }) => routing && (!stack || routing.owner === stack));
       // Every deployment asks for its stack's routes, and most stacks have none.
-      const isWanted = settings !== undefined && (!stack || Routes.length > 0);
-      const Proxies = isWanted ? await readProxies(deps) : [];
-      return c.json({
-        Enabled: settings !== undefined,
-        ...(settings && !currentCaller()?.stacks && { Settings: settingsInfo(settings) }),
-        Proxies,
-        Routes,
-        Problems: settings ? (isWanted ? proxyProblems(Proxies) : []) : [DISABLED],
-      } satisfies IngressStatus);
+      const asksNodes = !stack || (await deps.read(select)).length > 0;
+      return c.json(await readStatus(deps, select, asksNodes));
     },
   }),
 
@@ -143,30 +118,29 @@ export const INGRESS_ROUTES = [
 /** Adds the problems of the service's routes and of the proxies to a report of `shoal why`. */
 export async function explainIngress(deps: ApiDeps, report: WhyReport): Promise<void> {
   if (report.kind !== "service") return;
-  const { isEnabled, isProxy, routes } = await deps.read((view) => {
-    const service = view.service(report.id);
-    return {
-      isEnabled: view.cluster()?.ingress !== undefined,
-      isProxy: proxyServiceOf(view)?.id === report.id,
-      routes: routeInfos(view, service ? [service] : [], deps.nowMs()),
-    };
-  });
-  if (routes.length === 0 && !isProxy) return;
-  const notes = isEnabled
-    ? [...routes.flatMap(({ Problems }) => Problems), ...proxyProblems(await readProxies(deps))]
-    : [DISABLED];
-  report.notes.push(...new Set(notes));
+  const select = (view: ClusterView) => [view.service(report.id) ?? []].flat();
+  const isRelevant = await deps.read(
+    (view) =>
+      view.service(report.id)?.routing !== undefined || proxyServiceOf(view)?.id === report.id,
+  );
+  if (!isRelevant) return;
+  report.notes.push(...problemsOf(await readStatus(deps, select, true)));
 }
 
-async function readProxies(deps: ApiDeps): Promise<ProxyInfo[]> {
-  // Without a leader, the tasks still show which proxies were running.
-  const { nodes } = await deps.callLeader("proxies", {}).catch(() => ({ nodes: [] }));
-  const proxies = await deps.read((view) => proxyInfos(view, nodes));
-  return currentCaller()?.stacks ? proxies.map(withoutDetails) : proxies;
-}
-
-/** A node's report can name the routes, certificates and containers of any stack. */
-function withoutDetails({ Problem, ...proxy }: ProxyInfo): ProxyInfo {
-  if (Problem === undefined || proxy.State === "serving") return proxy;
-  return { ...proxy, Problem: proxy.State === "failed" ? "ask an admin for the reason" : Problem };
+async function readStatus(
+  deps: ApiDeps,
+  select: (view: ClusterView) => Service[],
+  asksNodes: boolean,
+): Promise<IngressStatus> {
+  const isEnabled = await deps.read((view) => view.cluster()?.ingress !== undefined);
+  const response =
+    isEnabled && asksNodes ? await deps.callLeader("proxies", {}).catch(() => null) : undefined;
+  const reports = response?.nodes;
+  const isScoped = currentCaller()?.stacks !== undefined;
+  const status = await deps.read((view) =>
+    ingressStatus(view, { services: select(view), reports, isScoped, nowMs: deps.nowMs() }),
+  );
+  if (response === null)
+    status.Problems.push("The state of the proxies is unknown, because the leader did not respond");
+  return status;
 }

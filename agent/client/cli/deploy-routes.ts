@@ -1,10 +1,11 @@
 /** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { IngressStatus } from "../../api/routes/ingress.ts";
+import type { IngressStatus } from "../../ingress/status.ts";
 import type { RouteInfo } from "../../ingress/route-status.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
 import { readIngress } from "./ingress-list.ts";
+import { problemsOf } from "../../ingress/problems.ts";
 
 /** An order usually takes a few seconds. After this time, the command reports the certificate as pending. */
 const CERTIFICATE_WAIT_MS = 60_000;
@@ -29,14 +30,13 @@ export async function reportRoutes(
   } finally {
     progress.end();
   }
-  const { Enabled, Routes, Problems } = status;
+  const { Enabled, Routes } = status;
   // The plan has already warned if ingress is disabled.
   if (!Enabled) return Routes;
   const active = Routes.filter(({ IsActive }) => IsActive);
   for (const { URL, Service } of active.slice(0, URLS_MAX)) progress.log(`  ${URL} -> ${Service}`);
   if (active.length > URLS_MAX) progress.log(`  and ${active.length - URLS_MAX} more routes`);
-  const problems = new Set([...Problems, ...Routes.flatMap((route) => route.Problems)]);
-  for (const problem of [...problems].slice(0, URLS_MAX)) progress.log(`warning: ${problem}`);
+  for (const problem of problemsOf(status).slice(0, URLS_MAX)) progress.log(`warning: ${problem}`);
   return Routes;
 }
 

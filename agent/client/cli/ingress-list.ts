@@ -1,11 +1,12 @@
 /** Implements `shoal ingress ls`. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { IngressStatus } from "../../api/routes/ingress.ts";
+import type { IngressStatus } from "../../ingress/status.ts";
 import { plainLine } from "../../host/plain-text.ts";
 import type { RouteInfo } from "../../ingress/route-status.ts";
 import { type ApiClient, textOf } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
 import { table } from "./table.ts";
+import { problemsOf } from "../../ingress/problems.ts";
 
 export const INGRESS_PATH = "/shoal/v1/ingress";
 
@@ -28,7 +29,8 @@ export async function listIngress(api: ApiClient, flags: { json?: boolean }): Pr
   else print(renderIngress(status));
 }
 
-export function renderIngress({ Enabled, Proxies, Routes, Problems }: IngressStatus): string {
+export function renderIngress(status: IngressStatus): string {
+  const { Enabled, Proxies, Routes } = status;
   const serving = Proxies.filter(({ State }) => State === "serving").length;
   const rows = Routes.map((route) => [
     route.URL,
@@ -36,16 +38,13 @@ export function renderIngress({ Enabled, Proxies, Routes, Problems }: IngressSta
     route.IsActive ? String(route.ReadyTasks) : "waiting",
     certificateText(route),
   ]);
-  const problems = new Set([
-    ...Problems,
-    ...(Enabled ? Routes.flatMap((route) => route.Problems) : []),
-  ]);
+  const problems = problemsOf(status);
   return [
     rows.length > 0
       ? table(["ROUTE", "SERVICE", "TASKS", "CERTIFICATE"], rows)
       : "No service has a route. See shoal help ingress.",
-    ...(Enabled ? [`Proxies: ${serving} of ${Proxies.length} serving`] : []),
-    ...(problems.size > 0 ? [[...problems].map(plainLine).join("\n")] : []),
+    ...(Enabled && Proxies.length > 0 ? [`Proxies: ${serving} of ${Proxies.length} serving`] : []),
+    ...(problems.length > 0 ? [problems.map(plainLine).join("\n")] : []),
   ].join("\n\n");
 }
 

@@ -2,7 +2,7 @@
 import { readFileSync, statSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { parseGoDurationMs } from "../../../core/objects/go-duration.ts";
-import type { IngressStatus } from "../../api/routes/ingress.ts";
+import type { IngressStatus } from "../../ingress/status.ts";
 import { decodeText } from "../../host/text-file.ts";
 import type { IngressRequest, IngressSettingsInfo } from "../../ingress/settings.ts";
 import type { ApiClient } from "../api-client.ts";
@@ -153,8 +153,8 @@ async function waitForProxies(
       return status;
     }
     const nowMs = performance.now();
-    failedSinceMs = count("failed") > 0 ? (failedSinceMs ?? nowMs) : undefined;
-    if (!Enabled || expected === 0 || nowMs - (failedSinceMs ?? nowMs) > FAILED_AFTER_MS) {
+    failedSinceMs = expected === 0 || count("failed") > 0 ? (failedSinceMs ?? nowMs) : undefined;
+    if (!Enabled || nowMs - (failedSinceMs ?? nowMs) > FAILED_AFTER_MS) {
       const lines = ["The ingress settings were saved, but a proxy is missing:", ...Problems];
       throw new ClusterError("failed-precondition", lines.join("\n  "));
     }

@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import type { IngressStatus } from "../../../../agent/api/routes/ingress.ts";
+import type { IngressStatus } from "../../../../agent/ingress/status.ts";
 import { renderIngress } from "../../../../agent/client/cli/ingress-list.ts";
 import type { ProxyReport } from "../../../../agent/ingress/proxy-status.ts";
 import { planAllocation } from "../../../../core/allocator/allocate.ts";
