@@ -1,5 +1,5 @@
 /**
- * The allocator. It assigns published ports, virtual IPs (VIPs) and HTTP routes to services, and addresses to new tasks.
+ * Assigns published ports, virtual IPs (VIPs) and HTTP routes to services, and addresses to new tasks.
  *
  * 1. A service keeps its VIPs and dynamic ports across updates.
  * 2. A task leaves the state `new` only once it has all of its addresses and its service's endpoint is up to date.

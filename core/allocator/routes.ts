@@ -2,6 +2,7 @@
 import { grantRoutes } from "../ingress/ownership.ts";
 import { type PlanDraft, updateService } from "../placement/plan-draft.ts";
 
+/** Updates the services whose granted routes have changed. */
 export function allocateRoutes(draft: PlanDraft): void {
   const services = draft.view.services();
   // Only a new spec changes the result, or the removal of a service for whose route another service is waiting.

@@ -16,6 +16,7 @@ export function ownerOf({ Labels }: ServiceSpec): string {
   return Labels?.[STACK_LABEL] ?? "";
 }
 
+/** Returns an empty index of routes, in which a conflict is found in constant time. */
 export function createRouteTable(): RouteTable {
   const ownerOfHost = new Map<string, string>();
   /** For each wildcard, the owners of the hostnames that it would match. */
