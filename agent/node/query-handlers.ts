@@ -1,4 +1,5 @@
 /** This node's handlers for the queries in net/rpc/node-queries.ts. */
+import { createEngine } from "../engine/client.ts";
 import type { QueryHandlers } from "../manager/ask-nodes.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import type { Member } from "./lifecycle/state.ts";
@@ -7,10 +8,16 @@ import { backupJobHandler } from "./backup-wiring.ts";
 const PROXY_TIMEOUT_MS = 3_500;
 
 export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
+  const { engineSocket, log } = host.options;
+  const engine = createEngine(engineSocket);
   return {
     "use-here": ({ past }) => member.local.use(past),
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
+    "engine-call": async (params) =>
+      (await import("../swarm-import/engine-calls.ts")).callEngine(engine, log, params),
+    "secret-reader": async (params) =>
+      (await import("../swarm-import/secret-reader.ts")).serveSecretReader(engine, params),
     "net-count": async () => ({ ports: await host.countConnections() }),
     "backup-job": backupJobHandler(host, member),
     "revocations-here": async () => host.revocations.report(),

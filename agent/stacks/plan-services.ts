@@ -185,11 +185,29 @@ function desiredSpec(
   const { view } = draft.scratch;
   const aligned = alignKeys(withoutNulls(structuredClone(fileSpec)), serviceSpecSchema);
   const normalized = normaliseServiceSpec(checkShape(aligned, serviceSpecSchema));
-  const { spec, unknown } = resolveNetworks(view, normalized);
-  if (unknown !== undefined) throw new ClusterError("not-found", `network ${unknown} not found`);
+  const spec = withResolvedNames(view, normalized);
   const container = { ...spec.TaskTemplate.ContainerSpec };
   const image = draft.deployment.images.get(fileSpec.Name);
   if (image !== undefined) container.Image = image;
+  const ForceUpdate = before?.spec.TaskTemplate.ForceUpdate;
+  return {
+    ...spec,
+    TaskTemplate: {
+      ...spec.TaskTemplate,
+      ContainerSpec: container,
+      ...(ForceUpdate === undefined ? {} : { ForceUpdate }),
+    },
+  };
+}
+
+/**
+ * Looks up the IDs of the networks, secrets and configs that a spec names.
+ * @throws {ClusterError} with code `not-found` if one of them does not exist.
+ */
+export function withResolvedNames(view: ClusterView, normalized: ServiceSpec): ServiceSpec {
+  const { spec, unknown } = resolveNetworks(view, normalized);
+  if (unknown !== undefined) throw new ClusterError("not-found", `network ${unknown} not found`);
+  const container = { ...spec.TaskTemplate.ContainerSpec };
   const withIds = (
     references: Record<string, unknown>[] | undefined,
     kind: "Secret" | "Config",
@@ -209,15 +227,7 @@ function desiredSpec(
   const Configs = withIds(container.Configs, "Config", view.configByName);
   if (Secrets) container.Secrets = Secrets;
   if (Configs) container.Configs = Configs;
-  const ForceUpdate = before?.spec.TaskTemplate.ForceUpdate;
-  return {
-    ...spec,
-    TaskTemplate: {
-      ...spec.TaskTemplate,
-      ContainerSpec: container,
-      ...(ForceUpdate === undefined ? {} : { ForceUpdate }),
-    },
-  };
+  return { ...spec, TaskTemplate: { ...spec.TaskTemplate, ContainerSpec: container } };
 }
 
 /** Prepares a spec for the diff: removes credentials, IDs and derived fields, and shows networks by name. */

@@ -206,7 +206,10 @@ export function createTask(
 }
 
 /** Returns the fields that are the same in all new tasks of a service. */
-export function newTaskFields({ view, nowMs }: PlanDraft, service: Service) {
+export function newTaskFields(
+  { view, nowMs }: Pick<PlanDraft, "view" | "nowMs">,
+  service: Service,
+) {
   const { Name, Labels, TaskTemplate } = service.spec;
   const logDriver = view.cluster()?.spec.TaskDefaults.LogDriver;
   const usesClusterLogDriver = logDriver !== undefined && !TaskTemplate.LogDriver;

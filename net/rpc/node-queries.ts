@@ -8,6 +8,12 @@ import type { MethodDeclaration, NodeQueryDeclaration } from "./declare.ts";
 import { netNodeReport, nodeUsage, portConnections, shortText } from "./schemas.ts";
 import { volumeDetails, volumeName, volumeRemoval } from "./volume-schemas.ts";
 import { backupJobRequest, backupJobStatus } from "./backup-schemas.ts";
+import {
+  engineCall,
+  engineResponse,
+  secretReaderRequest,
+  secretReaderResult,
+} from "./import-schemas.ts";
 
 export const NODE_QUERIES = {
   /**
@@ -33,6 +39,20 @@ export const NODE_QUERIES = {
     params: z.object({ name: volumeName, operationId: shortText }),
     result: volumeRemoval,
     timeoutMs: 10_000,
+  },
+  /** Sends a request of `shoal import` to the node's Docker Engine. Callers always name one node. */
+  "engine-call": {
+    params: engineCall,
+    result: engineResponse,
+    timeoutMs: 25_000,
+    fanOut: { method: "engine-call-on", emptyResult: { status: 0, body: "" } },
+  },
+  /** Prepares or uses the container that reads Docker Swarm's secrets. Callers always name one node. */
+  "secret-reader": {
+    params: secretReaderRequest,
+    result: secretReaderResult,
+    timeoutMs: 25_000,
+    fanOut: { method: "secret-reader-on", emptyResult: {} },
   },
   /** Counts the open connections to published ports. */
   "net-count": {

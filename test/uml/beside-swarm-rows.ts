@@ -100,6 +100,23 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2, agents: true }, (l
     await untilServed(PORTS.shoal, "shoal");
   });
 
+  test("shoal import keeps a service's fixed and dynamic ingress ports, and moves it back", async () => {
+    await cli("swarm")("network", "create", "-d", "overlay", "shop-net");
+    await create("swarm", "--name shop --network shop-net -p 5050:80 -p 80 --replicas 2");
+    await untilTasks(cli("swarm"), "shop", RUNNING, 2);
+    const format = "{{range .Endpoint.Ports}}{{.PublishedPort}} {{end}}";
+    const ports = (await cli("swarm")("service", "inspect", "-f", format, "shop")).split(" ");
+    const move = (verb: string) => lab().host(1).run(["shoal", "import", verb, "shop", "--yes"]);
+    await move("move");
+    await untilTasks(cli("shoal"), "shop", RUNNING, 2);
+    expect(ports).toHaveLength(2);
+    // The tasks keep their environment, so they still respond with "swarm".
+    for (const port of ports) await untilServed(Number(port), "swarm");
+    await move("back");
+    await untilTasks(cli("swarm"), "shop", RUNNING, 2);
+    await untilServed(5050, "swarm");
+  });
+
   test("leaving Swarm does not disturb shoal", async () => {
     await create("shoal", "--name plain -p 6060:80 --constraint node.hostname==h2");
     await untilServed(6060, "shoal");

@@ -26,6 +26,7 @@ import {
   roleDeniedMessage,
   scopeDeniedMessage,
 } from "../../specs/access.ts";
+import { PHASE_LABEL } from "../../swarm-import/labels.ts";
 import { foreignUseProblem, reservedNameProblem, type Scope } from "./stack-ownership.ts";
 import { foreignImageProblem } from "./image-ownership.ts";
 
@@ -89,6 +90,10 @@ export function authorizeActions(
     };
     if (kind !== "change") requireRole("run");
     else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
+    // An admin's "shoal import" creates the services that a record describes.
+    if ([step.before, step.after].some((one) => one?.spec?.Labels?.[PHASE_LABEL] !== undefined)) {
+      requireRole("all", ", which is a record of shoal import,");
+    }
     const requireScope = (problem: string | undefined, detail = "") => {
       if (problem === undefined) return;
       throw new ClusterError(

@@ -13,6 +13,7 @@ import { EVENT_ROUTES } from "./events.ts";
 import { IMAGE_ROUTES } from "./images.ts";
 import { INGRESS_ROUTES } from "./ingress.ts";
 import { INGRESS_CERTIFICATE_ROUTES } from "./ingress-certificates.ts";
+import { IMPORT_ROUTES } from "./import.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
@@ -49,6 +50,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...IMAGE_ROUTES,
   ...INGRESS_ROUTES,
   ...INGRESS_CERTIFICATE_ROUTES,
+  ...IMPORT_ROUTES,
   ...LOG_ROUTES,
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,

@@ -27,6 +27,7 @@ import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
 import { refuseHostCommandsOutsideLinux } from "./host-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
+import { addImportCommands } from "./import-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
 import { addClusterCreateCommand } from "./provision-commands.ts";
 import { addRevocationCommands } from "./revocation-commands.ts";
@@ -77,6 +78,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addClusterBackupCommands(program);
   addImageCommands(program);
   addIngressCommands(program);
+  addImportCommands(program);
   addOperationCommands(program);
   addRevocationCommands(program);
   addCompletionCommands(program);

@@ -131,6 +131,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,POST,DELETE /shoal/v1/ingress/certificates",
       "POST /shoal/v1/ingress/certificates/renew",
       "POST /shoal/v1/cluster-backup/run",
+      "POST /shoal/v1/import/{engine,secrets,group}",
       "POST /swarm/{init,join,leave,unlock,update}",
       "GET /shoal/v1/{backup,program,nodes/:id/program,vault}",
       "POST /shoal/v1/{restore,program/exchange,program/patches/:id,vault/rotate}",

@@ -364,6 +364,31 @@ const hostile: (() => Call)[] = [
   () => ({ method: "POST", path: `/shoal/v1/nodes/x${oddName()}/retire`, body: "{}" }),
   () => ({
     method: "POST",
+    path: "/shoal/v1/import/engine",
+    body: pick([
+      badText(),
+      input.wrongField({ Node: "x", Method: "GET", Path: "/info" }),
+      asJson({ Node: "x", Method: "GET", Path: `/x${oddName()}` }),
+    ]),
+  }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/import/secrets",
+    body: pick([
+      badText(),
+      input.wrongField({ Manager: "x", Node: "x", SwarmNode: "x", Secrets: ["x"] }),
+    ]),
+  }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/import/group",
+    body: input.wrongField({
+      Record: { ID: "x", Version: 1 },
+      Services: [{ Spec: { Name: "x" }, Nodes: ["x"] }],
+    }),
+  }),
+  () => ({
+    method: "POST",
     path: "/shoal/v1/rebalance",
     body: pick([input.wrongField({ DryRun: true }), asJson({ Services: [`x${oddName()}`] })]),
   }),

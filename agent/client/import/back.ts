@@ -1,0 +1,210 @@
+/** Returns one group from shoal to Swarm, with the definitions in its record. */
+import { ClusterError } from "../../../core/errors.ts";
+import { hasLocalData } from "../../../core/objects/local-data.ts";
+import type { ServiceSpec } from "../../../core/objects/service.ts";
+import { STACK_LABEL } from "../../../core/objects/stack.ts";
+import { hasSamePorts, isSameSpec, isSameTemplate } from "../../../core/placement/task-dirty.ts";
+import type { OperationInfo } from "../../api/routes/operations.ts";
+import { remove } from "./calls.ts";
+import { attachedContainers, findData } from "./group-checks.ts";
+import {
+  containersByService,
+  dataNames,
+  type Group,
+  networkNames,
+  portableSpec,
+  type SavedService,
+  titleOf,
+  volumeNames,
+  withDataIds,
+} from "./groups.ts";
+import { type Options, secondsSince, stopGroup, waitUntilRunning } from "./handover.ts";
+import type { MoveResult } from "./move.ts";
+import { type Findings, ownSpec, satisfies, unreachableHosts } from "./nodes.ts";
+import { type ImportRecord, type Places, removeRecord, setPhase } from "./records.ts";
+import { restoreInSwarm } from "./restore.ts";
+import { slotPlaces } from "./slots.ts";
+import { nodeName, type Session, type Survey } from "./survey.ts";
+import { constraintsOf, dynamicPorts, shoalSpec } from "./translate.ts";
+
+export type BackPlan = Findings & {
+  record: ImportRecord;
+  /** The changes that were made in shoal, which the way back discards. */
+  changes: string[];
+  places: Places;
+};
+
+export async function planBack(session: Session, record: ImportRecord): Promise<BackPlan> {
+  const plan = checkBack(session, record);
+  if (!isInShoal(record)) return plan;
+  const operations = await session.callShoal<OperationInfo[]>("/shoal/v1/operations");
+  // Backups, restores and moves mount volumes outside of any task.
+  for (const { ID, Title } of operations.filter(({ State }) => State === "running")) {
+    plan.problems.push(
+      `shoal is running an operation (${Title}): run "shoal operation wait ${ID}"`,
+    );
+  }
+  return plan;
+}
+
+function isInShoal({ phase }: ImportRecord): boolean {
+  return phase !== "stopping" && phase !== "restoring";
+}
+
+/** No I/O. */
+export function checkBack(survey: Survey, record: ImportRecord): BackPlan {
+  const { group } = record;
+  const plan: BackPlan = { record, problems: [], warnings: [], changes: [], places: record.places };
+  plan.problems.push(...foreignUsers(survey, record));
+  if (isInShoal(record)) {
+    plan.problems.push(...unreachableHosts(survey), ...attachedContainers(survey, group));
+  }
+  for (const service of group.Services) {
+    const { Name } = service.Spec;
+    if (record.phase === "starting" || record.phase === "imported") {
+      const current = survey.shoal.services.find(({ Spec }) => Spec.Name === Name);
+      const spec = current && portableSpec(current, survey.shoal);
+      if (!spec) plan.changes.push(`service ${Name} was removed in shoal`);
+      else if (!isSameService(spec, shoalSpec(survey, service.Spec)))
+        plan.changes.push(`service ${Name} was changed in shoal`);
+      if (hasLocalData(service.Spec.TaskTemplate))
+        plan.places = { ...plan.places, [Name]: currentNodes(survey, service, current?.ID) };
+    }
+    checkService(survey, service, plan);
+  }
+  return plan;
+}
+
+function isSameService(a: ServiceSpec, b: ServiceSpec): boolean {
+  const templateOf = (spec: ServiceSpec) => ({ ...withDataIds(spec).TaskTemplate, ForceUpdate: 0 });
+  return (
+    isSameTemplate(templateOf(a), templateOf(b)) &&
+    hasSamePorts(a, b) &&
+    isSameSpec([a.Mode, { Labels: a.Labels }], [b.Mode, { Labels: b.Labels }])
+  );
+}
+
+/** Returns the Swarm IDs of the nodes on which the slots last ran, in shoal or else in Swarm. */
+function currentNodes(survey: Survey, { Spec, Nodes }: SavedService, id?: string): string[] {
+  const tasks = survey.shoal.tasks.filter(({ ServiceID }) => ServiceID === id);
+  return slotPlaces(Spec, tasks).nodes.map((nodeId, index) => {
+    if (nodeId === "") return Nodes[index] ?? "";
+    // A host outside the Swarm keeps its shoal ID, which checkService() reports.
+    return survey.hosts.find((host) => host.id === nodeId)?.swarmNode?.ID ?? nodeId;
+  });
+}
+
+/** Finds the services that the way back would cut off, or leave on a volume that Swarm mounts. */
+function foreignUsers(survey: Survey, record: ImportRecord): string[] {
+  const { group } = record;
+  const containers = containersByService(survey, "shoal");
+  const own = new Set(isInShoal(record) ? group.Services.map(({ Spec }) => Spec.Name) : []);
+  return survey.shoal.services.flatMap((service) => {
+    const spec = portableSpec(service, survey.shoal);
+    if (own.has(spec.Name)) return [];
+    const stack = spec.Labels?.[STACK_LABEL];
+    const [shared] = [
+      ...(stack !== undefined && group.Members.includes(stack) ? [`is in stack ${stack}`] : []),
+      ...networkNames(spec)
+        .filter((name) => group.Networks.some(({ Name }) => Name === name))
+        .map((name) => `uses network ${name}`),
+      ...volumeNames(spec, containers.get(service.ID))
+        .filter((name) => !name.includes("{{") && group.Volumes.includes(name))
+        .map((name) => `uses volume ${name}`),
+    ];
+    if (shared === undefined) return [];
+    return `the shoal service ${spec.Name} ${shared}, but was not imported with this group: remove it first`;
+  });
+}
+
+function checkService({ swarm, hosts }: Survey, service: SavedService, plan: BackPlan): void {
+  const { Spec } = service;
+  const fail = (text: string) => plan.problems.push(`service ${Spec.Name}: ${text}`);
+  for (const kind of ["Secret", "Config"] as const) {
+    const list = kind === "Secret" ? swarm.secrets : swarm.configs;
+    for (const name of dataNames(Spec, kind).filter((one) => !findData(list, one)))
+      fail(`Swarm no longer has ${kind.toLowerCase()} ${name}: create it there again`);
+  }
+  for (const { PublishedPort } of dynamicPorts(service)) {
+    plan.warnings.push(`service ${Spec.Name}: Swarm will choose a new port for ${PublishedPort}`);
+  }
+  // Once the group has stopped, every service that can return should do so.
+  if (!isInShoal(plan.record)) return;
+  if (swarm.services.some((other) => other.Spec.Name === Spec.Name)) {
+    fail("Swarm has a service of this name: remove it from Swarm");
+  }
+  for (const other of swarm.services) {
+    const taken = (other.Endpoint?.Ports ?? []).find((port) =>
+      (Spec.EndpointSpec?.Ports ?? []).some(
+        (own) =>
+          own.PublishedPort === port.PublishedPort &&
+          own.Protocol === port.Protocol &&
+          (own.PublishMode !== "host" || port.PublishMode !== "host"),
+      ),
+    );
+    if (taken) fail(`the Swarm service ${other.Spec.Name} publishes port ${taken.PublishedPort}`);
+  }
+  for (const id of new Set(plan.places[Spec.Name]?.filter(Boolean))) {
+    const node = swarm.nodes.find(({ ID }) => ID === id);
+    const spec = node && ownSpec(node);
+    if (node && spec?.Availability === "active" && satisfies(constraintsOf(Spec), node, spec))
+      continue;
+    const name = node ? nodeName(node) : (hosts.find((host) => host.id === id)?.name ?? id);
+    fail(
+      `its data is on ${name}, where Swarm cannot run it: make that host an active Swarm node that meets the constraints, or move the data (shoal volume move)`,
+    );
+  }
+}
+
+/** Carries out a plan that has no problems. */
+export async function moveBack(
+  session: Session,
+  { record: planned, places }: BackPlan,
+  options: Options,
+): Promise<MoveResult> {
+  const { group, phase } = planned;
+  const title = titleOf(group);
+  const startMs = performance.now();
+  let record = planned;
+  if (isInShoal(record)) {
+    options.progress.log(`${title}: stopping in shoal`);
+    record = await setPhase(session.callShoal, record, "returning", places);
+    await stopInShoal(session, group, options);
+  }
+  record = await setPhase(session.callShoal, record, "restoring");
+  options.progress.log(`${title}: starting in Swarm`);
+  await restoreInSwarm(session, record, options);
+  await removeRecord(session.callShoal, record);
+  const upMs = await waitUntilRunning(session.callSwarm, group.Services, options).catch(
+    (error: unknown) => {
+      if (!(error instanceof ClusterError)) throw error;
+      const message = `Swarm has all definitions of ${title} again, but ${error.message}`;
+      throw new ClusterError(error.code, message, { cause: error });
+    },
+  );
+  const wasRunning = phase === "imported" || phase === "starting";
+  const outage = wasRunning ? { OutageSeconds: secondsSince(startMs, upMs) } : {};
+  return { Members: group.Members, ...outage };
+}
+
+async function stopInShoal(session: Session, group: Group, options: Options): Promise<void> {
+  const { services, networks } = session.shoal;
+  // A stack object could create the services again, in an automatic rollback.
+  const stacks = new Set(group.Services.flatMap(({ Spec }) => Spec.Labels?.[STACK_LABEL] ?? []));
+  for (const name of stacks) {
+    await remove(session.callShoal, `/shoal/v1/stacks/${encodeURIComponent(name)}`);
+  }
+  const serviceIds = services
+    .filter(({ Spec }) => group.Services.some((own) => own.Spec.Name === Spec.Name))
+    .map(({ ID }) => ID);
+  // An interrupted run has removed services whose tasks may still be starting or stopping.
+  const existing = new Set(services.map(({ ID }) => ID));
+  const removed = session.shoal.tasks
+    .filter(({ ServiceID }) => ServiceID && !existing.has(ServiceID))
+    .map(({ ServiceID }) => ServiceID);
+  const networkIds = networks
+    .filter(({ Name }) => group.Networks.some((own) => own.Name === Name))
+    .map(({ Id }) => Id);
+  const from = { serviceIds: [...new Set([...serviceIds, ...removed])], networkIds };
+  await stopGroup(session, group, { cluster: "shoal", ...from }, options);
+}
