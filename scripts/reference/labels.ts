@@ -262,6 +262,26 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     setOn: "Standalone containers",
     description: "The gateway address that shoal configured as the container's DNS server",
   },
+  "shoal.import.paused": {
+    scope: "internal",
+    setOn: "Swarm's nodes",
+    description: "Marks a node that `shoal import back` has paused for a moment",
+  },
+  "shoal.import.phase": {
+    scope: "internal",
+    setOn: "Configs",
+    description: "Marks the saved definitions of an imported group, and says how far it has moved",
+  },
+  "shoal.import.places": {
+    scope: "internal",
+    setOn: "Configs",
+    description: "The nodes that hold the data of a group that is returning to Swarm",
+  },
+  "shoal.import.reader": {
+    scope: "internal",
+    setOn: "A Swarm service",
+    description: "Marks the temporary service with which `shoal import` reads secrets",
+  },
   "shoal.ingress-proxy": {
     scope: "internal",
     setOn: "The service `shoal-ingress`",

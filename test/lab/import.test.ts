@@ -15,6 +15,7 @@ import {
   type Project,
   SERVICES,
   SPARE,
+  specsOf,
   STACKS,
 } from "./import/stacks.ts";
 import { describeLab, waitFor } from "./lab.ts";
@@ -52,18 +53,11 @@ describeLab("shoal import", { hosts: IS_FULL ? 3 : 2, agents: true, tools }, (la
       ...command,
     );
 
-  /** The specs and networks without their IDs, and the host of each task. */
+  /** The specs, a network, and the host of each task. */
   async function stateOf(cli: Cli, services = Object.keys(SERVICES)) {
-    const specs = await cli("service", "inspect", "-f", "{{json .Spec}}", ...services);
-    const list = await cli("network", "ls", "--no-trunc", "--format", "{{.ID}} {{.Name}}");
-    const names = new Map(lines(list).map((line) => line.split(" ") as [string, string]));
-    const withoutIds = (key: string, value: unknown) =>
-      /^(?:Secret|Config)ID$/.test(key) ? undefined : (names.get(value as string) ?? value);
     const format = "{{.Attachable}} {{json .IPAM.Config}} {{json .Labels}}";
     return {
-      specs: Object.fromEntries(
-        specs.split("\n").map((line, index) => [services[index], JSON.parse(line, withoutIds)]),
-      ),
+      specs: await specsOf(cli, services),
       network: await cli("network", "inspect", "-f", format, "queue_default"),
       places: (await running(cli, "{{.Name}} {{.Node}}", services))
         .map((line) => line.replace(/\.\w{25}/, ""))

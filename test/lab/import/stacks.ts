@@ -6,7 +6,13 @@ import type { Host } from "../../../scripts/lab/host.ts";
 import { startRegistry } from "../../../scripts/lab/registry.ts";
 import { IS_FULL } from "../../fixtures/full.ts";
 import { buildArtifact, importImage } from "../apps/images.ts";
-import { formBesideSwarm, formStockSwarm, RUNNING, untilTasks } from "../coexistence/swarm.ts";
+import {
+  type Cli,
+  formBesideSwarm,
+  formStockSwarm,
+  RUNNING,
+  untilTasks,
+} from "../coexistence/swarm.ts";
 import type { Lab } from "../lab.ts";
 
 /** By service, the number of tasks. */
@@ -88,4 +94,16 @@ export function deployStack(
   const flags = ["--resolve-image", "never", "--with-registry-auth"];
   const file = join(dir, `${stack}.yaml`);
   return host.run(["docker", "stack", "deploy", ...flags, "-c", file, stack], { engine, env });
+}
+
+/** Returns the services' specs by name, without the IDs of secrets, configs and networks. */
+export async function specsOf(cli: Cli, services: string[]): Promise<Record<string, unknown>> {
+  const text = await cli("service", "inspect", "-f", "{{json .Spec}}", ...services);
+  const names = new Map<unknown, string>();
+  for (const [, id = ""] of text.matchAll(/"Target":"([\da-z]{25})"/g))
+    names.set(id, await cli("network", "inspect", "-f", "{{.Name}}", id));
+  const withoutIds = (key: string, value: unknown) =>
+    /^(?:Secret|Config)ID$/.test(key) ? undefined : (names.get(value) ?? value);
+  const specs = text.split("\n").map((line) => JSON.parse(line, withoutIds) as { Name: string });
+  return Object.fromEntries(specs.map((spec) => [spec.Name, spec]));
 }
