@@ -92,7 +92,7 @@ describeLab("ingress certificates", { ...OPTIONS, hosts: 3 }, (made) => {
       UsedBy: ["shop.test"],
     });
     const { ExpiresAt = "" } = (await infoOf("shop.test")) ?? {};
-    expect(await lab.host(2).run(["shoal", "metrics"])).toContain(
+    expect(await lab.host(2).run(["curl", "-s", "--unix-socket", "/run/shoal/docker.sock", "http://d/shoal/v1/metrics"])).toContain(
       `shoal_ingress_certificate_expiry_seconds{service="web",host="shop.test"} ${Date.parse(ExpiresAt) / 1_000}`,
     );
     expect(await lab.host(2).run(["shoal", "events"])).toMatch(/shop\.test.*issued by Pebble/);
