@@ -25,6 +25,7 @@ const PROXY_POLL_MS = 500;
 /** How long orders wait for the remaining proxies, once one of them can answer challenges. */
 const PROXY_WAIT_MS = 60_000;
 const PROXIES_ASKED_MAX = 64;
+const STALE_FAILURE_MS = 900_000;
 const SLEEP_MS_MAX = 60_000;
 
 export type ControllerContext = AcmeContext & { catalog: Catalog };
@@ -86,7 +87,11 @@ function createRound(context: ControllerContext, wake: () => void): () => Promis
     if (account.failure && pauseEndMs === 0) return resumeAccount(context).then(() => 0);
     if (account.registration?.settingsDigest !== settingsDigestOf(settings))
       return registerAccount(context, account).then(() => 0);
-    if (orders.length === 0) return wakeAtMs;
+    if (orders.length === 0) {
+      // Only a successful order clears the account's failure, and none may be needed any more.
+      if (account.failure && nowMs() - pauseEndMs > STALE_FAILURE_MS) await resumeAccount(context);
+      return wakeAtMs;
+    }
     if (!(await areProxiesReady(account.thumbprint))) return nowMs() + PROXY_POLL_MS;
     // A running order may have met a rate limit while the proxies were queried.
     for (const due of signal.aborted ? [] : plan().orders) {

@@ -1,5 +1,5 @@
 /** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
-import { createSelector } from "../../core/certificates/select.ts";
+import { createSelector, hasUserCertificate } from "../../core/certificates/select.ts";
 import type { UnixMs } from "../../core/ids.ts";
 import {
   type CertificateState,
@@ -41,6 +41,8 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
   const records = certificatesByName(certificates, "acme");
   const statusOf = readCertificateStatuses(view, nowMs);
   const hosts = routedHosts(view);
+  const { ingress, acmeAccount } = view.cluster() ?? {};
+  const isCaUnusable = !ingress?.acme || acmeAccount?.failure !== undefined;
   const users = Map.groupBy(hosts.keys(), (host) => select(host) ?? records.get(host));
 
   const missing = (users.get(undefined) ?? []).map((host): CertificateInfo => {
@@ -55,18 +57,20 @@ export function listCertificates(view: ClusterView, nowMs: UnixMs): CertificateI
     };
   });
   const stored = certificates.map((certificate): CertificateInfo => {
-    const UsedBy = users.get(certificate) ?? [];
+    const { name, issued, order, isRenewalRequested, source } = certificate;
+    const isRenewed =
+      source === "acme" && hosts.has(name) && !hasUserCertificate(select, name, nowMs);
+    const UsedBy = isRenewed ? [name] : (users.get(certificate) ?? []);
     const [host] = UsedBy;
     const status = host === undefined ? undefined : statusOf(host, hosts.get(host));
-    const { issued, order, failure, isRenewalRequested, source } = certificate;
-    const isRenewed = status !== undefined && source === "acme";
+    const isBlocked = certificate.failure !== undefined || isCaUnusable;
     const isWanted = !issued || order !== undefined || isRenewalRequested === true;
     return {
       ...describeCertificate(certificate),
       State: issued ? (issued.notAfterMs > nowMs ? "valid" : "expired") : (status?.state ?? "none"),
       UsedBy,
       ...(isRenewed && issued ? { RenewsAt: new Date(renewalTimeOf(issued)).toISOString() } : {}),
-      IsOrdering: isRenewed && isWanted && !failure,
+      IsOrdering: isRenewed && isWanted && !isBlocked,
       ...(status && (status.state !== "valid" || status.needsAttention)
         ? { Problem: status.message }
         : {}),

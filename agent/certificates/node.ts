@@ -28,7 +28,8 @@ export function cacheDirOf(dataDir: string): string {
 
 export function startNodeCertificates(deps: NodeDeps): NodeCertificates {
   const proxyTasks = new Set<string>();
-  let isEnabled = false;
+  /** Undefined until the settings have arrived. */
+  let isEnabled: boolean | undefined;
   let sync: Promise<NodeSync> | undefined;
   const load = () =>
     (sync ??= import("./node-sync.ts").then(({ startNodeSync }) => startNodeSync(deps)));
@@ -43,7 +44,7 @@ export function startNodeCertificates(deps: NodeDeps): NodeCertificates {
         else if (kind === "task" && isLiveProxyTask(body)) proxyTasks.add(key);
         else if (kind === "task") proxyTasks.delete(key);
       }
-      if (!isEnabled && !sync) return;
+      if (isEnabled === undefined || (!isEnabled && !sync)) return;
       const enabledMode = proxyTasks.size > 0 ? "proxy" : "no-proxy";
       const mode = isEnabled ? enabledMode : "disabled";
       void load().then((loaded) => loaded.setMode(mode));

@@ -19,6 +19,7 @@ export function orderKindOf(certificate: Certificate | undefined): OrderKind {
   return certificate?.failure ? "retry" : "first";
 }
 
+/** Returns the times of the orders that still count against the limits. */
 export function recentOrders(
   { orderedAtMs = [] }: Pick<Certificate, "orderedAtMs">,
   nowMs: UnixMs,
@@ -33,6 +34,7 @@ export type OrderLimits = {
   count(certificate: Certificate | undefined, stack: string): void;
 };
 
+/** Sums up the certificates and recent orders of each stack. */
 export function createOrderLimits(certificates: Iterable<Certificate>, nowMs: UnixMs): OrderLimits {
   const total = { certificates: 0, orders: 0 };
   const stacks = new Map<string, typeof total>();

@@ -68,9 +68,9 @@ export function readCertificateStatuses(
     if (reason !== undefined) return { state: "none", text: `${reason}; ${ADD}` };
     const record = records.get(host);
     if (record?.failure) return { state: "failed", text: failureText(record.failure, host, nowMs) };
-    if (record?.order) return { state: "pending", text: "an order is in progress" };
     if (acmeAccount?.failure)
       return { state: "failed", text: failureText(acmeAccount.failure, host, nowMs) };
+    if (record?.order) return { state: "pending", text: "an order is in progress" };
     if (!hasProxy) {
       const text = `the order waits for a running proxy; see "shoal why ${PROXY_SERVICE_NAME}"`;
       return { state: "pending", text };
@@ -101,7 +101,7 @@ export function readCertificateStatuses(
       ({ state: "valid", ...known, message: `${message}${text}`, needsAttention: true }) as const;
     if (source === "user" && issued.notAfterMs - nowMs < EXPIRY_WARNING_MS)
       return warn(`: ${replace}`);
-    if (source === "acme" && (certificate.failure || progress.state === "none"))
+    if (source === "acme" && progress.state !== "pending")
       return warn(`, but is not being renewed: ${progress.text}`);
     return { state: "valid", ...known, message };
   };

@@ -2,6 +2,7 @@
 import type { AcmeAccount } from "../objects/certificate.ts";
 import type { IngressSettings, NodeIngressSettings } from "../objects/ingress.ts";
 
+/** Returns the settings without the image, the CA's details and the account key. */
 export function nodeIngressSettings(
   settings: IngressSettings,
   account: AcmeAccount | undefined,

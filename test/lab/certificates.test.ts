@@ -92,7 +92,17 @@ describeLab("ingress certificates", { ...OPTIONS, hosts: 3 }, (made) => {
       UsedBy: ["shop.test"],
     });
     const { ExpiresAt = "" } = (await infoOf("shop.test")) ?? {};
-    expect(await lab.host(2).run(["curl", "-s", "--unix-socket", "/run/shoal/docker.sock", "http://d/shoal/v1/metrics"])).toContain(
+    expect(
+      await lab
+        .host(2)
+        .run([
+          "curl",
+          "-s",
+          "--unix-socket",
+          "/run/shoal/docker.sock",
+          "http://d/shoal/v1/metrics",
+        ]),
+    ).toContain(
       `shoal_ingress_certificate_expiry_seconds{service="web",host="shop.test"} ${Date.parse(ExpiresAt) / 1_000}`,
     );
     expect(await lab.host(2).run(["shoal", "events"])).toMatch(/shop\.test.*issued by Pebble/);
@@ -227,7 +237,7 @@ describeLab("short-lived certificates", { ...OPTIONS, hosts: 1, isFullOnly: true
   test("keys survive a key rotation, a backup and a restore", async () => {
     const [host, backup] = [lab.host(1), join(lab.dir, "cluster.backup")];
     await host.run(["shoal", "vault", "rotate"]);
-    await host.run(["shoal", "backup", backup]);
+    await host.run(["shoal", "backup", "--output", backup]);
     await host.docker("swarm", "leave", "--force");
     expect((await host.tryRun(["test", "-e", CACHE_DIR])).code).toBe(1);
     await host.run(["shoal", "restore", backup, "--advertise-addr", host.address]);

@@ -235,6 +235,32 @@ test("another directory issues the certificates again, and the old ones serve un
   }
 });
 
+test("a valid certificate needs attention while the account cannot be registered", async () => {
+  start(HOST);
+  await untilState(HOST, "valid");
+  s.setAcme({
+    ...ca.settings,
+    directoryUrl: ca.settings.directoryUrl.replace("directory", "wrong"),
+  });
+  await until("the warning", () => s.status(HOST).needsAttention);
+  expect(s.status(HOST).message).toMatch(/not being renewed: failed to register.*--acme-directory/);
+  expect(certificateSamples(s.view, s.nowMs())[0]?.failures).toBeGreaterThan(0);
+  s.setAcme(ca.settings);
+  await until("the warning to end", () => !s.status(HOST).needsAttention);
+  expect(ca.orders).toHaveLength(1);
+});
+
+test("an outage is forgotten once no order is needed", async () => {
+  ca.override = (step) =>
+    step === "new-order" ? problem(500, "serverInternal", "down") : undefined;
+  start(HOST);
+  await until("the failure", () => s.record(HOST)?.failure);
+  expect(s.record(HOST)?.orderedAtMs).toEqual([]);
+  s.route();
+  s.changeLeader(HOUR_MS);
+  await until("the cleanup", () => !s.view.cluster()?.acmeAccount?.failure && !s.record(HOST));
+});
+
 test("an account that the CA has lost is registered again", async () => {
   ca.override = (step) =>
     step === "new-order" ? problem(400, "accountDoesNotExist", "unknown") : undefined;
