@@ -1,4 +1,4 @@
-/** The leader's in-memory copy of the certificates and of the hostnames that need one. It is read from the store once. */
+/** The leader's in-memory copy of the certificates and of the hostnames that need one. */
 import type { Certificate } from "../../core/objects/certificate.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
 import type { Service } from "../../core/objects/service.ts";
@@ -16,7 +16,7 @@ export type Catalog = {
 };
 
 /**
- * Reads the state after a read barrier, because a new leader with outdated state would take certificates from the nodes.
+ * Reads the state once, after a read barrier: with outdated state, a new leader would take certificates from the nodes.
  * @throws {ClusterError} if there is no quorum.
  */
 export function loadCatalog(

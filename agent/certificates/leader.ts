@@ -11,7 +11,7 @@ import type { Vault } from "../sealing/vault.ts";
 export type LeaderDeps = {
   manager: Pick<Manager, "status" | "read" | "readLocal" | "propose">;
   vault: Pick<Vault, "seal" | "open">;
-  /** The handler is called without changes when the whole state has been replaced. Returns a function that unsubscribes. */
+  /** The handler gets no argument when the whole state was replaced. Returns a function that unsubscribes. */
   onChanges(handler: (changes?: readonly Change[]) => void): () => void;
   /** Queries one node's proxy. */
   askProxy(

@@ -32,7 +32,7 @@ export type Pebble = {
   orderCount(): number;
   issuedCount(): number;
   validationCount(): number;
-  /** Drops Pebble's connections to port 80, or stops doing so. A validation that is held for 10 seconds or more may fail. */
+  /** Drops Pebble's connections to port 80, or stops doing so. A validation may fail after 10 seconds. */
   holdValidations(isHeld: boolean): Promise<void>;
   stop(): Promise<void>;
 };

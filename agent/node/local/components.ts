@@ -197,10 +197,8 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
       logOutage(log, output.outage);
       options.onDescriptionChanged();
     } else {
-      log.info(
-        { engine: output.description.Engine.EngineVersion },
-        "The Docker Engine's version or settings changed",
-      );
+      const { EngineVersion: engine } = output.description.Engine;
+      log.info({ engine }, "The Docker Engine's version or settings changed");
       options.onDescriptionChanged();
     }
   });
@@ -208,18 +206,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     if (output.type === "applied") acks.applied(output.mark);
     else if (output.type === "encryption") options.onEncryption(output.encryption);
     else if (output.type === "passage") natTunnel.follow(output.plan);
-    else if (output.type === "proxy-problem")
-      log.warn({ err: output.message }, "The HTTP proxy of this node has a problem");
-    else if (output.type === "repaired")
-      log.warn(
-        { what: output.what },
-        "Repaired drift: restored overlay network routes, devices or firewall rules that were changed or removed outside shoal",
-      );
-    else
-      log.error(
-        { err: output.message },
-        "Failed to configure the overlay networks' routes and firewall rules in the kernel",
-      );
+    else logMeshProblem(log, output);
   });
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
@@ -391,6 +378,24 @@ function workerQueries({
       return response as MeshResponseTo<typeof type>;
     },
   };
+}
+
+function logMeshProblem(
+  log: Logger,
+  output: Extract<MeshOutput, { type: "proxy-problem" | "repaired" | "apply-failed" }>,
+): void {
+  if (output.type === "proxy-problem")
+    log.warn({ err: output.message }, "The HTTP proxy of this node has a problem");
+  else if (output.type === "repaired")
+    log.warn(
+      { what: output.what },
+      "Repaired drift: restored overlay network routes, devices or firewall rules that were changed or removed outside shoal",
+    );
+  else
+    log.error(
+      { err: output.message },
+      "Failed to configure the overlay networks' routes and firewall rules in the kernel",
+    );
 }
 
 function logOutage(log: Logger, outage: EngineOutage | undefined): void {
