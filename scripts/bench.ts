@@ -7,6 +7,7 @@ import { measureConsole } from "./bench/console.ts";
 import { measureDeploy } from "./bench/deploy.ts";
 import { measureDns } from "./bench/dns.ts";
 import { measureFootprint } from "./bench/footprint.ts";
+import { measureIngress } from "./bench/ingress.ts";
 import { measureOrchestrate } from "./bench/orchestrate.ts";
 import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
@@ -20,6 +21,7 @@ const BENCHES: Record<string, (flags: readonly string[]) => Promise<BenchRow[]>>
   deploy: measureDeploy,
   dns: measureDns,
   footprint: measureFootprint,
+  ingress: measureIngress,
   orchestrate: measureOrchestrate,
   mesh: measureMesh,
   raft: measureRaft,

@@ -78,7 +78,7 @@ export async function measureFootprint(flags: readonly string[]): Promise<BenchR
   }
 }
 
-async function makeCluster({ binary, manager, worker }: Pair): Promise<void> {
+export async function makeCluster({ binary, manager, worker }: Pair): Promise<void> {
   for (const host of [manager, worker]) {
     await host.install(binary);
     await host.startAgent();

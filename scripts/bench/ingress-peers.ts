@@ -1,0 +1,92 @@
+/** Starts the proxies with which the ingress is compared, on the same host, with the same tasks and certificate. */
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { PROXY_SERVICE_NAME } from "../../core/objects/ingress.ts";
+import { buildArtifact, importImage } from "../../test/lab/apps/images.ts";
+import { waitFor } from "../lab/command.ts";
+import type { Lab } from "../lab/lab.ts";
+import { PROXY_IMAGE } from "../lab/proxy-image.ts";
+
+export const HOST = "app.example.test";
+
+export type Proxy = { name: string; httpPort: number; httpsPort: number; pids: number[] };
+
+/** A configuration for one hostname, with the ingress's forwarding headers and retries. */
+const haproxyConfig = (addresses: readonly string[]) => `
+global
+  maxconn 10000
+defaults
+  mode http
+  timeout connect 3s
+  timeout http-request 15s
+  timeout client 1h
+  timeout server 1h
+  retries 3
+  option redispatch 1
+  retry-on conn-failure empty-response
+frontend web
+  bind :8080
+  bind :8443 ssl crt /bench/site.pem alpn h2,http/1.1
+  http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].thumbprint" if { path_beg /.well-known/acme-challenge/ }
+  http-request del-header x-forwarded- -m beg
+  http-request del-header forwarded
+  http-request set-header x-real-ip %[src]
+  http-request add-header x-forwarded-for %[src]
+  http-request add-header x-forwarded-proto %[ssl_fc,iif(https,http)]
+  http-request add-header x-forwarded-host %[req.hdr(host)]
+  http-request add-header x-forwarded-port %[dst_port]
+  use_backend app if { req.hdr(host),field(1,:) -i ${HOST} }
+backend app
+  balance roundrobin
+  http-request disable-l7-retry unless { method GET HEAD OPTIONS }
+${addresses.map((address, index) => `  server task${index} ${address}:80`).join("\n")}
+`;
+
+/** Traefik sets the same forwarding headers by default. */
+const traefikConfig = (addresses: readonly string[]) => {
+  const router = { rule: `Host(\`${HOST}\`)`, service: "app", middlewares: ["retry"] };
+  const servers = addresses.map((address) => ({ url: `http://${address}:80` }));
+  return JSON.stringify({
+    http: {
+      routers: {
+        plain: { ...router, entryPoints: ["plain"] },
+        secure: { ...router, entryPoints: ["secure"], tls: {} },
+      },
+      middlewares: { retry: { retry: { attempts: 4 } } },
+      services: { app: { loadBalancer: { servers } } },
+    },
+    tls: { certificates: [{ certFile: "/bench/site.pem", keyFile: "/bench/site.pem" }] },
+  });
+};
+
+/** Returns shoal's proxy, followed by the peers. Traefik is left out, with a notice, if conda-forge is unavailable. */
+export async function startPeers(lab: Lab): Promise<Proxy[]> {
+  const host = lab.host(1);
+  const engine = (line: string) => host.engine(...line.split(" "));
+  const tasks = (await engine("ps -q --filter name=^app")).split("\n");
+  const format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+  const addresses = (await host.engine("inspect", "-f", format, ...tasks)).split("\n");
+  const start = (command: string) => engine(`run -d --network host -v ${lab.dir}:/bench ${command}`);
+  const proxyOf = async (name: string, container: string, httpPort: number, httpsPort: number) => {
+    const target = ["--insecure", "--connect-to", `::${host.address}:${httpsPort}`];
+    await waitFor(name, () => lab.client.curl(`https://${HOST}/`, ...target));
+    const pids = (await engine(`top ${container} -o pid`)).split("\n").slice(1).map(Number);
+    return { name, httpPort, httpsPort, pids };
+  };
+
+  const ours = await engine(`ps -q --filter name=${PROXY_SERVICE_NAME}`);
+  writeFileSync(join(lab.dir, "haproxy.cfg"), haproxyConfig(addresses));
+  const haproxy = await start(`${PROXY_IMAGE} haproxy -W -db -f /bench/haproxy.cfg`);
+  const proxies = [await proxyOf("shoal", ours, 80, 443), await proxyOf("HAProxy", haproxy, 8_080, 8_443)];
+  const { path, obstacle } = await buildArtifact("traefik");
+  if (obstacle !== undefined) {
+    console.error(`Traefik is not measured: ${obstacle}`);
+    return proxies;
+  }
+  await importImage(host, path, ["traefik"]);
+  writeFileSync(join(lab.dir, "traefik.yml"), traefikConfig(addresses));
+  const traefik = await start(
+    "localhost/traefik:1 traefik --global.checknewversion=false --providers.file.filename=/bench/traefik.yml --entrypoints.plain.address=:9080 --entrypoints.secure.address=:9443",
+  );
+  return [...proxies, await proxyOf("Traefik", traefik, 9_080, 9_443)];
+}

@@ -1,0 +1,210 @@
+/**
+ * Measures the HTTP ingress: throughput compared with a hand-configured HAProxy and with Traefik, the time until a
+ * route is live, and the idle agent's memory while ingress is disabled. agent/manual/benchmarks.md has the method.
+ */
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { parseArgs } from "node:util";
+import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
+import type { BenchRow } from "../bench.ts";
+import { buildCommit } from "../build-commit.ts";
+import { waitFor } from "../lab/command.ts";
+import { createLab, DEFAULT_BINARY, type Lab } from "../lab/lab.ts";
+import { loadProxyImage, PROXY_IMAGE } from "../lab/proxy-image.ts";
+import { setServiceLabels } from "../lab/service-labels.ts";
+import { makeCluster } from "./footprint.ts";
+import { HOST, type Proxy, startPeers } from "./ingress-peers.ts";
+import { median } from "./median.ts";
+import { processorMs } from "./raft-cluster.ts";
+
+/** The last commit without ingress. */
+const BASE_COMMIT = "6ed0de0c";
+const CASES = ["throughput", "changes", "memory"];
+const ROUTE_COUNT = 1_000;
+const CHANGE_COUNT = 15;
+const RUN_SECONDS = 2;
+const IDLE_MS = 30_000;
+const MEMORY_SAMPLES = 15;
+
+const words = (line: string) => line.split(" ");
+const round = (value: number, digits = 0) => Number(value.toFixed(digits));
+
+/** Flags: `--case NAME` runs one part, `--rounds N` sets the throughput rounds, and `--binary FILE` the memory peer. */
+export async function measureIngress(flags: readonly string[]): Promise<BenchRow[]> {
+  const { values } = parseArgs({
+    args: flags.filter((flag) => flag !== "--json"),
+    options: {
+      case: { type: "string" },
+      rounds: { type: "string", default: "9" },
+      binary: { type: "string" },
+    },
+  });
+  const rounds = Number(values.rounds);
+  if (!Number.isInteger(rounds) || rounds < 1) {
+    throw new Error(`Invalid --rounds "${values.rounds}": use a positive integer`);
+  }
+  if (values.case !== undefined && !CASES.includes(values.case)) {
+    throw new Error(`Unknown case "${values.case}": choose one of ${CASES.join(", ")}`);
+  }
+  const has = (name: string) => (values.case ?? name) === name;
+  const rows: BenchRow[] = [];
+  if (has("throughput") || has("changes")) {
+    const lab = await createLab({ hosts: 1, agents: true });
+    try {
+      await startIngress(lab);
+      if (has("throughput")) rows.push(...(await measureThroughput(lab, rounds)));
+      if (has("changes")) rows.push(...(await measureChanges(lab)));
+    } finally {
+      await lab.down();
+    }
+  }
+  if (has("memory")) {
+    rows.push(...(await measureMemory(values.binary ?? (await buildCommit(BASE_COMMIT)))));
+  }
+  return rows;
+}
+
+/** The tasks are HAProxy too, because it answers with the least CPU time. */
+async function createService(lab: Lab, name: string, host: string, replicas: number) {
+  const config = `global\n nbthread 1\n maxconn 1000\nfrontend app\n mode http\n timeout client 1m\n bind :80\n http-request return status 200 content-type text/plain string ${"x".repeat(200)}\n`;
+  await lab
+    .host(1)
+    .docker(
+      ...words(`service create -q --no-resolve-image --name ${name} --replicas ${replicas}`),
+      ...words(`--update-monitor 1s -l shoal.ingress.host=${host} -l shoal.ingress.tls=optional`),
+      ...["-e", `CONFIG=${config}`, PROXY_IMAGE],
+      ...["sh", "-c", 'echo "$CONFIG" > /tmp/cfg; exec haproxy -db -f /tmp/cfg'],
+    );
+}
+
+async function startIngress(lab: Lab): Promise<void> {
+  const host = lab.host(1);
+  await Promise.all([host.docker("swarm", "init"), loadProxyImage(lab.hosts)]);
+  await host.run(words(`shoal ingress enable --image ${PROXY_IMAGE} --no-access-log`));
+  const { certificatePem, keyPem } = await issueApiCertificate({
+    ca: await createRootCa(),
+    kind: "server",
+    names: [HOST],
+    lifetimeMs: 30 * 86_400_000,
+    nowMs: Date.now(),
+  });
+  writeFileSync(join(lab.dir, "site.pem"), certificatePem + keyPem);
+  await host.run(["shoal", "ingress", "cert", "add", join(lab.dir, "site.pem")]);
+  await createService(lab, "app", HOST, 2);
+}
+
+type Sample = { perSecond: number; cpuUs: number };
+
+/** @throws {Error} if any request fails. */
+async function runLoad(lab: Lab, proxy: Proxy, isHttp2: boolean): Promise<Sample> {
+  const [scheme, port] = isHttp2 ? ["https", proxy.httpsPort] : ["http", proxy.httpPort];
+  const cpuMs = () => proxy.pids.reduce((sum, pid) => sum + processorMs(pid), 0);
+  const beforeMs = cpuMs();
+  const output = await lab.client.run([
+    ...words(`h2load -D ${RUN_SECONDS} ${isHttp2 ? "-c 8 -m 8" : "--h1 -c 64"}`),
+    `--connect-to=${lab.host(1).address}:${port}`,
+    `${scheme}://${HOST}/`,
+  ]);
+  const count = Number(/status codes: (\d+) 2xx, 0 3xx, 0 4xx, 0 5xx/.exec(output)?.[1]);
+  if (!(count > 0) || !output.includes(" 0 failed, 0 errored")) {
+    throw new Error(`Requests through ${proxy.name} failed: ${output}`);
+  }
+  return { perSecond: count / RUN_SECONDS, cpuUs: (1_000 * (cpuMs() - beforeMs)) / count };
+}
+
+async function measureThroughput(lab: Lab, rounds: number): Promise<BenchRow[]> {
+  const proxies = await startPeers(lab);
+  const rows: BenchRow[] = [];
+  for (const isHttp2 of [false, true]) {
+    const samples = new Map(proxies.map((proxy) => [proxy, [] as Sample[]]));
+    for (let index = 0; index < rounds; index++) {
+      const first = index % proxies.length;
+      for (const proxy of [...proxies.slice(first), ...proxies.slice(0, first)]) {
+        samples.get(proxy)?.push(await runLoad(lab, proxy, isHttp2));
+      }
+    }
+    const [ours, ...peers] = [...samples].map(([{ name }, own]) => ({
+      name,
+      perSecond: median(own.map(({ perSecond }) => perSecond)),
+      cpuUs: median(own.map(({ cpuUs }) => cpuUs)),
+    }));
+    if (!ours) throw new Error("No proxy was measured");
+    const protocol = isHttp2 ? "HTTP/2 with TLS" : "HTTP/1.1";
+    for (const peer of peers) {
+      rows.push(
+        {
+          name: `${protocol}, against ${peer.name}`,
+          unit: "requests/s",
+          ours: round(ours.perSecond),
+          peer: round(peer.perSecond),
+          ratio: round(ours.perSecond / peer.perSecond, 2),
+        },
+        {
+          name: "… CPU time of the proxy per request",
+          unit: "µs",
+          ours: round(ours.cpuUs, 1),
+          peer: round(peer.cpuUs, 1),
+          ratio: round(peer.cpuUs / ours.cpuUs, 2),
+        },
+      );
+    }
+  }
+  return rows;
+}
+
+async function measureChanges(lab: Lab): Promise<BenchRow[]> {
+  const host = lab.host(1);
+  const isLive = (name: string) => () =>
+    lab.client.curl(`http://${host.address}/`, "-H", `Host: ${name}`);
+  const timeChange = async (service: string, names: string[]) => {
+    const startMs = performance.now();
+    await setServiceLabels(host, service, { "shoal.ingress.host": names.join() });
+    await waitFor("the route", isLive(names.at(-1) ?? ""), { intervalMs: 1 });
+    return performance.now() - startMs;
+  };
+  await createService(lab, "probe", "probe.example.test", 1);
+  const names = Array.from({ length: ROUTE_COUNT }, (_, index) => `h${index}.example.test`);
+  const allMs = await timeChange("app", names);
+  const times: number[] = [];
+  for (let change = 0; change < CHANGE_COUNT; change++) {
+    times.push(await timeChange("probe", [`probe${change}.example.test`]));
+  }
+  return [
+    { name: `adding ${ROUTE_COUNT} routes, with a reload`, unit: "ms", ours: round(allMs) },
+    { name: "one more change is live, median", unit: "ms", ours: round(median(times)) },
+    { name: "one more change is live, slowest", unit: "ms", ours: round(Math.max(...times)) },
+  ];
+}
+
+/** Runs both clusters at once, and takes the median over time, because garbage collection moves the figure. */
+async function measureMemory(peerBinary: string): Promise<BenchRow[]> {
+  const lab = await createLab({ hosts: 4 });
+  try {
+    await Promise.all(
+      [DEFAULT_BINARY, peerBinary].map((binary, index) =>
+        makeCluster({ binary, manager: lab.host(2 * index + 1), worker: lab.host(2 * index + 2) }),
+      ),
+    );
+    await Bun.sleep(IDLE_MS);
+    const statuses: string[][] = [];
+    for (let sample = 0; sample < MEMORY_SAMPLES; sample++) {
+      statuses.push(lab.hosts.map((host) => readFileSync(`/proc/${host.pid("agent")}/status`, "utf8")));
+      await Bun.sleep(1_000);
+    }
+    const megabytes = (host: number, field: string) => {
+      const line = new RegExp(`^${field}:\\s+(\\d+) kB`, "m");
+      const kibibytes = statuses.map((texts) => Number(line.exec(texts[host] ?? "")?.[1]));
+      return round((median(kibibytes) * 1_024) / 1e6, 1);
+    };
+    return ["manager", "worker"].flatMap((role, index) =>
+      Object.entries({ VmRSS: `idle ${role}, ingress disabled`, RssAnon: "… not file-backed" }).map(
+        ([field, name]) => {
+          const [ours, peer] = [megabytes(index, field), megabytes(index + 2, field)];
+          return { name, unit: "MB", ours, peer, ratio: round(peer / ours, 2) };
+        },
+      ),
+    );
+  } finally {
+    await lab.down();
+  }
+}
