@@ -104,7 +104,11 @@ export function changingTable(seed: number): ChangingTable {
   };
   const changeService = (entry: ServiceEntry) => {
     const what = random();
-    if (what < 0.25) putService({ ...entry, ports: somePorts() });
+    if (what < 0.1) {
+      const { routes, ...rest } = entry;
+      const route = { host: "a.test", path: "/", port: 80, protocol: "http", tls: "off" } as const;
+      putService(routes ? rest : { ...rest, ports: [], routes: [route] });
+    } else if (what < 0.25) putService({ ...entry, ports: somePorts() });
     else if (what < 0.5) putService({ ...entry, balancing: someBalancing() });
     else if (what < 0.6) table.services.delete(`service/${entry.serviceId}`);
     else if (what < 0.7) putService({ ...entry, virtualIps: someLegs() });

@@ -42,6 +42,16 @@ describe("planMesh", () => {
     expect(planMesh(emptyTable(), new Set(), OPTIONS)).toBeUndefined();
   });
 
+  test("a task with an HTTP route is routed like a task with a published port", () => {
+    const table = labTable(1);
+    const service = { ...labService("solo"), ports: [] };
+    const route = { host: "a.test", path: "/", port: 80, protocol: "http", tls: "off" } as const;
+    table.services.set("service/service-solo", service);
+    expect(destinations(planOf(table))).not.toContain("10.103.0.33/32");
+    table.services.set("service/service-solo", { ...service, routes: [route] });
+    expect(destinations(planOf(table))).toContain("10.103.0.33/32");
+  });
+
   test("a node without a network has the device, the peers and the published ports", () => {
     const plan = planOf(labTable(1, []));
     expect(plan.filter.networks).toEqual([]);

@@ -1,0 +1,87 @@
+import { afterEach, beforeEach, expect, test } from "bun:test";
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { ServiceEntry } from "../../../core/dispatcher/assignment.ts";
+import type { MeshTable } from "../../../net/endpoints/table.ts";
+import { createProxyLink, type ProxyLink, routedServices } from "../../../net/mesh/proxy-link.ts";
+import { LAB_TASKS, labEndpoint, labService, labTable } from "./lab-state.ts";
+
+const INGRESS = { httpPort: 8_080, httpsPort: 8_443, reloadGraceMs: 1_000, oldWorkersMax: 1, hasAccessLog: true };
+
+let dir = "";
+let table: MeshTable;
+let link: ProxyLink;
+
+function route(name: string, more: Partial<ServiceEntry> = {}): void {
+  const routes = [{ host: `${name}.test`, path: "/", port: 80, protocol: "http", tls: "off" } as const];
+  table.services.set(`service/service-${name}`, { ...labService(name), routes, ...more });
+}
+
+function update(isEnabled: boolean): Promise<void> {
+  const { ingress: _, ...settings } = table.settings ?? expect.unreachable();
+  table.settings = isEnabled ? { ...settings, ingress: INGRESS } : settings;
+  link.prepare()();
+  return link.settled();
+}
+
+const addresses = () => routedServices(table).map((service) => service.addresses);
+
+beforeEach(() => {
+  dir = mkdtempSync(join(tmpdir(), "shoal-link-"));
+  mkdirSync(join(dir, "run"));
+  writeFileSync(join(dir, "run/started"), "");
+  table = labTable(1);
+  link = createProxyLink(table, dir, () => undefined);
+});
+afterEach(async () => {
+  await link.stop();
+  rmSync(dir, { recursive: true, force: true });
+});
+
+test("the proxy gets the ready tasks, on a network that is not internal", () => {
+  route("web");
+  route("mixed");
+  for (const task of LAB_TASKS.filter(({ name }) => name === "web2")) {
+    table.endpoints.set("endpoint/task-web2", labEndpoint(task, false));
+  }
+  expect(addresses()).toEqual([["10.101.0.21", "10.101.0.23"], ["10.105.0.13"]]);
+});
+
+test("a service that prefers local tasks uses others only if the node has none", () => {
+  for (const name of ["web", "solo"]) route(name, { balancing: { isLocalFirst: true } });
+  expect(addresses()).toEqual([["10.101.0.21"], ["10.103.0.33"]]);
+});
+
+test("an update is settled once the files have it, and disabling or leaving removes them", async () => {
+  route("web");
+  await update(true);
+  expect(readFileSync(join(dir, "config/haproxy.cfg"), "utf8")).toContain("10.101.0.22:80");
+  expect((await link.status()).problem).toContain("port 8080 is published by service web");
+
+  // A new agent must not mistake a table without settings for disabled ingress.
+  await link.stop();
+  link = createProxyLink({ ...table, settings: undefined }, dir, () => undefined);
+  link.prepare()();
+  await link.settled();
+  expect(readdirSync(join(dir, "config"))).toContain("haproxy.cfg");
+
+  link = createProxyLink(table, dir, () => undefined);
+  await update(false);
+  expect(readdirSync(join(dir, "config"))).toEqual([]);
+  expect(await link.metrics()).toBeUndefined();
+  await link.wipe();
+  expect(existsSync(dir)).toBe(false);
+});
+
+test("a proxy that hangs delays an acknowledgement only for a bounded time", async () => {
+  const hung = new Set<{ destroy(): void }>();
+  const server = createServer({ allowHalfOpen: true }, (socket) => hung.add(socket));
+  server.listen(join(dir, "run/worker.sock"));
+  await update(true);
+  expect(hung.size).toBe(1);
+  expect(existsSync(join(dir, "config"))).toBe(false);
+  server.close();
+  for (const socket of hung) socket.destroy();
+});
