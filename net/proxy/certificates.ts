@@ -70,7 +70,7 @@ export function createCertificates(saved: readonly ProxyCertificate[]) {
 
   return {
     replace,
-    /** The desired certificates that a worker has accepted, one per ID. */
+    /** Returns the certificates that a worker has accepted. */
     accepted: () => accepted,
     /** Call while no worker runs. With `isSuspect`, HAProxy will start without certificates and check each again. */
     withoutWorker: (isSuspect: boolean) => {
@@ -133,9 +133,8 @@ async function load(runtime: Runtime, certificate: CertificateFile): Promise<str
   for (const [command, expected] of steps) {
     const output = await runtime.ask(command);
     if (output.includes(expected)) continue;
-    if (output === "") throw new Error("HAProxy closed the connection");
     await runtime.run([`abort ssl cert ${file}`, `del ssl cert ${file}`]);
-    return output.replaceAll(/\s+/g, " ").trim().slice(0, 300);
+    return output.replaceAll(/\s+/g, " ").trim().slice(0, 300) || "no response";
   }
   return undefined;
 }

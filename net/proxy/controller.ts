@@ -121,6 +121,7 @@ export function startProxyController(options: ProxyOptions): ProxyController {
   };
 }
 
+type Assignment = ReturnType<typeof assignBackends>;
 type Desired = { settings: NodeIngressSettings; routes: PlannedRoute[] };
 
 class ProxyReconciler {
@@ -175,6 +176,7 @@ class ProxyReconciler {
     try {
       const worker = await this.#findWorker();
       const input = this.#valid;
+      if (!worker && this.#container.mark === undefined) return "done";
       if (!worker && this.#isAbandoned()) this.#files.remove();
       else if (input && (performance.now() >= this.#dueMs || !this.#files.hasConfig())) {
         this.#dueMs = Infinity;
@@ -196,7 +198,7 @@ class ProxyReconciler {
   /** Returns the running worker, and makes a pass due if it or the container has changed. */
   async #findWorker(): Promise<WorkerInfo | undefined> {
     const mark = this.#files.startMark();
-    const worker = mark === undefined ? undefined : await this.#runtime.info();
+    const worker = await this.#runtime.info();
     const container = this.#container;
     if (worker || mark !== container.mark) container.seenMs = performance.now();
     if (worker) container.failedStarts = 0;
@@ -212,9 +214,7 @@ class ProxyReconciler {
   }
 
   #isAbandoned(): boolean {
-    const { mark, seenMs } = this.#container;
-    const limitMs = this.#options.abandonedMs ?? ABANDONED_MS;
-    return mark === undefined || performance.now() - seenMs > limitMs;
+    return performance.now() - this.#container.seenMs > (this.#options.abandonedMs ?? ABANDONED_MS);
   }
 
   #retryIn(delayMs: number): void {
@@ -226,16 +226,12 @@ class ProxyReconciler {
     return renderMaps(routes, names, acmeThumbprint);
   }
 
-  /** Writes the files from which a container starts, and returns the description of their structure. */
-  async #write(
-    settings: NodeIngressSettings,
-    { routes, sizes }: ReturnType<typeof assignBackends>,
-  ) {
-    const structure = { settings, sizes, platform: this.#platform };
+  /** Writes the files from which a container starts. */
+  async #write(settings: NodeIngressSettings, { routes, sizes }: Assignment): Promise<void> {
+    const config = renderConfig({ settings, sizes, platform: this.#platform }, routes);
     const maps = this.#mapsOf(routes, settings);
-    await this.#files.write(renderConfig(structure, routes), maps, this.#certificates.accepted());
+    await this.#files.write(config, maps, this.#certificates.accepted());
     this.#use = { sizes, backendOf: backendsIn(maps[ROUTES_MAP]), occupied: new Set() };
-    return describeStructure(structure);
   }
 
   async #prepare({ settings, routes }: Desired): Promise<string[]> {
@@ -247,51 +243,68 @@ class ProxyReconciler {
 
   /** Updates the running worker and the files. Returns the failures. */
   async #apply(worker: WorkerInfo, { settings, routes }: Desired): Promise<string[]> {
-    const runtime = this.#runtime;
-    const state = await runtime.state();
+    const state = await this.#runtime.state();
     const use = backendUseOf(worker, state);
     const assignment = assignBackends(routes, use);
+    if (this.#totals.isChangedBy(assignment.routes)) await this.#totals.sample(this.#runtime);
+    this.#totals.assign(assignment.routes);
+    if (!(await this.#certificates.sync(this.#runtime, state.certificates))) this.#retryIn(0);
+
+    const failures: string[] = [];
+    const obstacle = await this.#reloadIfNeeded(worker, settings, assignment);
+    if (obstacle === "reloaded") return [];
+    if (obstacle !== undefined) failures.push(obstacle.reason);
     // The other routes wait for the reload that enlarges their pool.
     const live = assignment.routes.filter(({ backend }) => hasBackend(use.sizes, backend));
-    if (this.#totals.isChangedBy(assignment.routes)) await this.#totals.sample(runtime);
-    this.#totals.assign(assignment.routes);
-    if (!(await this.#certificates.sync(runtime, state.certificates))) this.#retryIn(0);
-    const description = await this.#write(settings, assignment);
+    failures.push(...(await this.#changeWorker(state, live, settings)));
+    // The files come last, so that a full file system does not keep a task from being withdrawn.
+    await this.#write(settings, assignment);
+    return failures;
+  }
 
-    const maps = this.#mapsOf(live, settings);
-    const { commands, cleanup } = changesFor(state, live, maps);
-    const output = await runtime.run([...cleanup, ...commands]);
-    const after = commands.length + cleanup.length > 0 ? await runtime.state() : state;
-    const left = changesFor(after, live, maps);
+  async #changeWorker(state: WorkerState, routes: AssignedRoute[], settings: NodeIngressSettings) {
+    const maps = this.#mapsOf(routes, settings);
+    const { commands, cleanup } = changesFor(state, routes, maps);
+    const output = await this.#runtime.run([...commands, ...cleanup]);
+    const after = commands.length + cleanup.length > 0 ? await this.#runtime.state() : state;
+    const left = changesFor(after, routes, maps);
     const acmeThumbprint = after.maps[FLAGS_MAP].get("thumbprint");
     this.#served = {
       certificateIds: this.#certificates.accepted().map(({ id }) => id),
       ...(acmeThumbprint === undefined ? {} : { acmeThumbprint }),
     };
     if (left.commands.length + left.cleanup.length > 0) this.#retryIn(RETRY_MS);
-    const failures =
-      left.commands.length === 0
-        ? []
-        : [`HAProxy did not apply "${left.commands[0]}": ${errorsIn(output)}`];
-    if (description === worker.description) return failures;
-    return [...(await this.#reload(worker, settings, description)), ...failures];
+    const [failed] = left.commands;
+    return failed === undefined ? [] : [`HAProxy did not apply "${failed}": ${errorsIn(output)}`];
   }
 
-  async #reload(worker: WorkerInfo, settings: NodeIngressSettings, description: string) {
-    const failed = `HAProxy failed to reload and keeps its previous settings: ${SEE_LOGS}`;
+  /** Returns undefined if no reload is needed, and a reason if one is needed but did not happen. */
+  async #reloadIfNeeded(
+    worker: WorkerInfo,
+    settings: NodeIngressSettings,
+    assignment: Assignment,
+  ): Promise<"reloaded" | { reason: string } | undefined> {
+    const { sizes } = assignment;
+    const description = describeStructure({ settings, sizes, platform: this.#platform });
+    if (description === worker.description) return undefined;
+    this.#retryIn(RETRY_MS);
+    const failed = {
+      reason: `HAProxy failed to reload and keeps its previous settings: ${SEE_LOGS}`,
+    };
     const last = this.#failedReload;
-    const isBackingOff = last.description === description && performance.now() < last.retryMs;
-    const obstacle = isBackingOff ? failed : await reloadObstacle(this.#runtime, worker, settings);
-    if (obstacle !== undefined) {
-      this.#retryIn(RETRY_MS);
-      return [obstacle];
-    }
-    await this.#totals.sample(this.#runtime);
-    const isReloaded = await reload(this.#runtime, worker);
-    this.#retryIn(0);
-    if (isReloaded && (await this.#runtime.info())?.description === description) return [];
+    if (last.description === description && performance.now() < last.retryMs) return failed;
+    const reason = await reloadObstacle(this.#runtime, worker, settings);
+    if (reason !== undefined) return { reason };
+
+    // This is recorded first, so that an exception is also followed by the delay.
     this.#failedReload = { description, retryMs: performance.now() + RELOAD_RETRY_MS };
-    return [failed];
+    await this.#write(settings, assignment);
+    await this.#totals.sample(this.#runtime);
+    const successor = await reload(this.#runtime, worker);
+    this.#retryIn(0);
+    if (successor?.description !== description) return failed;
+    this.#failedReload = { description: "", retryMs: 0 };
+    return "reloaded";
   }
 
   #report(problems: string[]): void {

@@ -71,7 +71,10 @@ export function createProxyFiles(dir: string) {
       const files = new Set(certificates.map(({ file }) => file));
       removeWhere((name) => isCertificateFile(name) && !files.has(name));
     },
-    remove: () => removeWhere(() => true),
+    remove: () => {
+      removeWhere(() => true);
+      rmSync(join(dir, RUN_DIR, STARTED_FILE), { force: true });
+    },
   };
 }
 

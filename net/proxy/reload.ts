@@ -38,18 +38,23 @@ export async function reloadObstacle(
   return occupiedPort([httpPort, httpsPort].filter((port) => !ports.includes(port)));
 }
 
-/** Reloads, and returns whether a new worker took over. Otherwise the old worker continues. */
-export async function reload(runtime: Runtime, worker: WorkerInfo): Promise<boolean> {
+/** Reloads, and returns the new worker. If there is none, the old worker continues. */
+export async function reload(
+  runtime: Runtime,
+  worker: WorkerInfo,
+): Promise<WorkerInfo | undefined> {
   const { failedReloads } = await runtime.processes();
   await runtime.ask(`add map ${FLAGS_MAP} ${RELAY_FLAG} 1`);
   await runtime.reload();
   for (const endMs = performance.now() + RELOAD_TIMEOUT_MS; performance.now() < endMs; ) {
     const current = await runtime.info();
-    if (current?.pid !== worker.pid) return current !== undefined;
+    if (!current) break;
+    // For a moment both workers accept connections, and commands could reach either.
+    if (current.pid !== worker.pid && (await runtime.isRetired(worker.pid))) return current;
     // The master does not respond while it parses the configuration.
     const processes = await runtime.processes().catch(() => undefined);
     if (processes && processes.failedReloads > failedReloads) break;
     await Bun.sleep(POLL_MS);
   }
-  return false;
+  return undefined;
 }

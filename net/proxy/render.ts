@@ -138,10 +138,18 @@ function sections({ settings, platform }: Structure, description: string): strin
 const ACCESS_LOG = [
   "log stdout len 4096 format raw local0",
   "option dontlognull",
-  'log-format "client=%ci host=%[var(txn.host),json(utf8s)] method=%HM path=%{+Q,+E}HPO status=%ST bytes=%B ms=%Ta service=%[var(txn.route),field(4,:)] task=%si:%sp protocol=%HV end=%ts"',
+  'log-format "client=%ci host=%[var(txn.host),url_enc] method=%HM path=%{+Q,+E}HPO status=%ST bytes=%B ms=%Ta service=%[var(txn.route),field(4,:)] task=%si:%sp protocol=%HV end=%ts"',
 ];
 
-function requestRules({ httpPort, httpsPort }: ProxySettings): string[] {
+/** CGI, PHP and WSGI do not distinguish `_` from `-` in a header's name. */
+export const REMOVE_FORWARDING_HEADERS = [
+  "forwarded",
+  "x-forwarded -m beg",
+  "x_forwarded -m beg",
+  "x-real-ip",
+].map((name) => `http-request del-header ${name}`);
+
+function requestRules({ httpsPort }: ProxySettings): string[] {
   const flag = (name: string) => `str(${name}),map(${FLAGS_MAP})`;
   const wildcard = `var(txn.host),regsub('"^[a-z0-9_-]+[.]"','"*."')`;
   const lookUp = `concat(,txn.path,/),map_beg(${ROUTES_MAP})`;
@@ -153,27 +161,24 @@ function requestRules({ httpPort, httpsPort }: ProxySettings): string[] {
     `acl is_token path_reg ^${CHALLENGE_PREFIX}[A-Za-z0-9_-]{1,128}$`,
     `acl has_certificate var(txn.host),map(${NAMES_MAP}) -m found`,
     `acl has_certificate ${wildcard},map(${NAMES_MAP}) -m found`,
+    `acl has_successor ${flag(RELAY_FLAG)} -m found`,
     // A replaced worker's routes are frozen, so it hands new requests to the current worker.
-    `http-request set-var(txn.relay) so_name if { stopping } { ${flag(RELAY_FLAG)} -m found }`,
-    "http-request allow if { var(txn.relay) -m found }",
-    "http-request set-var(txn.host) req.fhdr(host),field(1,:),lower,rtrim(.)",
-    "http-request set-var(txn.path) path",
+    "http-request allow if { stopping } has_successor",
     // A slash in the hostname, or a dot segment in the path, would let a request leave its route's prefix.
-    "http-request deny deny_status 400 if { var(txn.host) -m sub / } || { req.hdr_cnt(host) gt 1 }",
-    "http-request deny deny_status 400 if { path_sub -i . %2e } { path_reg -i (/|%2f)([.]|%2e){2}(/|%2f|;|$) }",
+    "http-request set-var(txn.host) req.fhdr(host),field(1,:/),lower,rtrim(.)",
+    "http-request deny deny_status 400 if { path_sub .. %2 } { path_reg -i (/|%2f)([.]|%2e){2}(/|%2f|;|$) }",
+    "http-request set-var(txn.path) path",
     `http-request set-var(txn.route) var(txn.host),${lookUp}`,
     `http-request set-var(txn.route) ${wildcard},${lookUp} unless { var(txn.route) -m found }`,
     `http-request return status 200 content-type text/plain lf-string "%[path,field(4,/)].%[${flag("thumbprint")}]" if is_challenge is_plain is_token { ${flag("thumbprint")} -m found } !{ var(txn.route),field(3,:) -m str pass }`,
     `http-request redirect location ${origin}%[pathq] code 308 if is_plain { var(txn.route),field(2,:) -m str redirect } !is_challenge has_certificate`,
-    "http-request del-header x-forwarded- -m beg",
-    "http-request del-header forwarded",
-    "http-request set-header x-real-ip %[src]",
+    ...REMOVE_FORWARDING_HEADERS,
+    "http-request add-header x-real-ip %[src]",
     "http-request add-header x-forwarded-for %[src]",
     "http-request add-header x-forwarded-proto %[so_name]",
     "http-request add-header x-forwarded-host %[req.fhdr(host)]",
-    `http-request add-header x-forwarded-port ${httpPort} if is_plain`,
-    `http-request add-header x-forwarded-port ${httpsPort} unless is_plain`,
-    "use_backend relay-%[var(txn.relay)] if { var(txn.relay) -m found }",
+    "http-request add-header x-forwarded-port %[dst_port]",
+    "use_backend relay-%[so_name] if { stopping } has_successor",
     "use_backend %[var(txn.route),field(1,:)]",
     `default_backend ${NO_BACKEND}`,
   ];
@@ -197,8 +202,16 @@ function backends(sizes: PoolSizes, routes: readonly AssignedRoute[]): string[] 
   );
 }
 
-/** Returns the address and options of each of the route's servers, by name. A name determines its options. */
+/** Returns the address and options of each of the route's servers, by name. */
 export function serversOf({ addresses, port, protocol, pool }: AssignedRoute): Map<string, string> {
+  const ids = new Set<number>();
+  // Consistent hashing places a server by its ID, which must therefore be the same on all nodes.
+  const idOf = (name: string) => {
+    let id = (Bun.hash.crc32(name) >>> 2) + 1;
+    while (ids.has(id)) id += 1;
+    ids.add(id);
+    return id;
+  };
   return new Map(
     addresses.map((address) => {
       const name = `${address}-${port}-${protocol}`;
@@ -207,8 +220,7 @@ export function serversOf({ addresses, port, protocol, pool }: AssignedRoute): M
         // Servers that are added at run time have no idle connections by default.
         "pool-max-conn -1 pool-purge-delay 5s",
         ...(protocol === "h2c" ? ["proto h2"] : []),
-        // Consistent hashing places a server by its ID, which must therefore be the same on all nodes.
-        ...(pool === "sticky" ? [`weight 16 id ${(Bun.hash.crc32(name) >>> 1) + 1}`] : []),
+        ...(pool === "sticky" ? [`weight 16 id ${idOf(name)}`] : []),
       ];
       return [name, options.join(" ")];
     }),

@@ -2,6 +2,7 @@
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { PROXY_SERVICE_NAME } from "../../core/objects/ingress.ts";
+import { REMOVE_FORWARDING_HEADERS } from "../../net/proxy/render.ts";
 import { buildArtifact, importImage } from "../../test/lab/apps/images.ts";
 import { waitFor } from "../lab/command.ts";
 import type { Lab } from "../lab/lab.ts";
@@ -14,7 +15,7 @@ export type Proxy = { name: string; httpPort: number; httpsPort: number; pids: n
 /** A configuration for one hostname, with the ingress's forwarding headers and retries. */
 const haproxyConfig = (addresses: readonly string[]) => `
 global
-  maxconn 10000
+  fd-hard-limit 200000
 defaults
   mode http
   timeout connect 3s
@@ -28,9 +29,8 @@ frontend web
   bind :8080
   bind :8443 ssl crt /bench/site.pem alpn h2,http/1.1
   http-request return status 200 content-type text/plain lf-string "%[path,field(-1,/)].thumbprint" if { path_beg /.well-known/acme-challenge/ }
-  http-request del-header x-forwarded- -m beg
-  http-request del-header forwarded
-  http-request set-header x-real-ip %[src]
+  ${REMOVE_FORWARDING_HEADERS.join("\n  ")}
+  http-request add-header x-real-ip %[src]
   http-request add-header x-forwarded-for %[src]
   http-request add-header x-forwarded-proto %[ssl_fc,iif(https,http)]
   http-request add-header x-forwarded-host %[req.hdr(host)]
@@ -66,7 +66,8 @@ export async function startPeers(lab: Lab): Promise<Proxy[]> {
   const tasks = (await engine("ps -q --filter name=^app")).split("\n");
   const format = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
   const addresses = (await host.engine("inspect", "-f", format, ...tasks)).split("\n");
-  const start = (command: string) => engine(`run -d --network host -v ${lab.dir}:/bench ${command}`);
+  const start = (command: string) =>
+    engine(`run -d --network host -v ${lab.dir}:/bench ${command}`);
   const proxyOf = async (name: string, container: string, httpPort: number, httpsPort: number) => {
     const target = ["--insecure", "--connect-to", `::${host.address}:${httpsPort}`];
     await waitFor(name, () => lab.client.curl(`https://${HOST}/`, ...target));
@@ -77,7 +78,10 @@ export async function startPeers(lab: Lab): Promise<Proxy[]> {
   const ours = await engine(`ps -q --filter name=${PROXY_SERVICE_NAME}`);
   writeFileSync(join(lab.dir, "haproxy.cfg"), haproxyConfig(addresses));
   const haproxy = await start(`${PROXY_IMAGE} haproxy -W -db -f /bench/haproxy.cfg`);
-  const proxies = [await proxyOf("shoal", ours, 80, 443), await proxyOf("HAProxy", haproxy, 8_080, 8_443)];
+  const proxies = [
+    await proxyOf("shoal", ours, 80, 443),
+    await proxyOf("HAProxy", haproxy, 8_080, 8_443),
+  ];
   const { path, obstacle } = await buildArtifact("traefik");
   if (obstacle !== undefined) {
     console.error(`Traefik is not measured: ${obstacle}`);

@@ -72,8 +72,9 @@ async function createService(lab: Lab, name: string, host: string, replicas: num
     .docker(
       ...words(`service create -q --no-resolve-image --name ${name} --replicas ${replicas}`),
       ...words(`--update-monitor 1s -l shoal.ingress.host=${host} -l shoal.ingress.tls=optional`),
-      ...["-e", `CONFIG=${config}`, PROXY_IMAGE],
-      ...["sh", "-c", 'echo "$CONFIG" > /tmp/cfg; exec haproxy -db -f /tmp/cfg'],
+      `--env=CONFIG=${config}`,
+      ...words(`${PROXY_IMAGE} sh -c`),
+      'echo "$CONFIG" > /tmp/cfg; exec haproxy -db -f /tmp/cfg',
     );
 }
 
@@ -188,7 +189,9 @@ async function measureMemory(peerBinary: string): Promise<BenchRow[]> {
     await Bun.sleep(IDLE_MS);
     const statuses: string[][] = [];
     for (let sample = 0; sample < MEMORY_SAMPLES; sample++) {
-      statuses.push(lab.hosts.map((host) => readFileSync(`/proc/${host.pid("agent")}/status`, "utf8")));
+      statuses.push(
+        lab.hosts.map((host) => readFileSync(`/proc/${host.pid("agent")}/status`, "utf8")),
+      );
       await Bun.sleep(1_000);
     }
     const megabytes = (host: number, field: string) => {

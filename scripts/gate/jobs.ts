@@ -10,9 +10,14 @@ export type Job = Cost & {
 };
 
 /** These count lost requests: a client that gets no CPU for as long as a task drains loses some. */
-const EXCLUSIVE_FILES = ["lossless", "chaos", "upgrade", "engines", "deploy-remote"].map(
-  (name) => `test/lab/${name}.test.ts`,
-);
+const EXCLUSIVE_FILES = [
+  "lossless",
+  "chaos",
+  "upgrade",
+  "engines",
+  "deploy-remote",
+  "ingress-proxy",
+].map((name) => `test/lab/${name}.test.ts`);
 /** Starting a process for each of several hundred short files would take longer than the tests. */
 const BATCH_COUNT = 8;
 /** The estimate for a job that has not been recorded. */

@@ -45,6 +45,11 @@ test("an agent starts without loading manager-only and on-demand modules", async
   expect(rare.filter((path) => loaded.has(path))).toEqual([]);
 });
 
+test("the mesh thread starts without the proxy's controller", async () => {
+  const loaded = [...(await loadedWith("agent/mesh-worker.ts"))];
+  expect(loaded.filter((path) => path.startsWith("net/proxy/"))).toEqual(["net/proxy/layout.ts"]);
+});
+
 test("the DNS thread loads no packages", async () => {
   const packages = [...(await loadedWith("agent/dns-worker.ts"))].filter(
     (path) => !/^(?:bun|node):|\.ts$/.test(path),

@@ -67,7 +67,9 @@ async function expectNoLoss(load: Load): Promise<string[]> {
 
 async function createService(name: string, script: string, flags: string): Promise<void> {
   const create = `service create -d --no-resolve-image --name ${name} ${flags}`;
-  await lab.host(1).docker(...words(create), ...bunMounts(), "lab:latest", "bun", `/traffic/${script}`);
+  await lab
+    .host(1)
+    .docker(...words(create), ...bunMounts(), "lab:latest", "bun", `/traffic/${script}`);
 }
 
 describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) => {
@@ -94,9 +96,12 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
       "stream-server.ts",
       `--network private --endpoint-mode dnsrr --constraint node.hostname==h1 -l shoal.ingress.host=${SOCKET} -l shoal.ingress.rpc.host=${RPC} -l shoal.ingress.rpc.port=81 -l shoal.ingress.rpc.protocol=h2c`,
     );
-    for (const name of [WEB, SOCKET, RPC]) await everywhere(name, (host) => curl(host, `https://${name}/`, "-X", "POST"));
+    for (const name of [WEB, SOCKET, RPC])
+      await everywhere(name, (host) => curl(host, `https://${name}/`, "-X", "POST"));
     await waitFor("all tasks", async () =>
-      /^(\d)\/\1$/.test(await lab.host(1).docker(...words("service ls -f name=web --format {{.Replicas}}"))),
+      /^(\d)\/\1$/.test(
+        await lab.host(1).docker(...words("service ls -f name=web --format {{.Replicas}}")),
+      ),
     );
     requests = startTraffic("keep-alive,http2", WEB);
     webSockets = startTraffic("websocket", SOCKET);
@@ -113,8 +118,12 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
   });
 
   test("a rolling update loses no request", async () => {
-    await lab.host(1).docker(...words("service update -q --no-resolve-image --env-add VERSION=2 web"));
-    const versions = (await expectNoLoss(requests)).map((answer) => words(answer).slice(0, 2).join(" "));
+    await lab
+      .host(1)
+      .docker(...words("service update -q --no-resolve-image --env-add VERSION=2 web"));
+    const versions = (await expectNoLoss(requests)).map((answer) =>
+      words(answer).slice(0, 2).join(" "),
+    );
     expect([...new Set(versions)]).toEqual(["http2 1", "http2 2", "keep-alive 1", "keep-alive 2"]);
   });
 
@@ -158,11 +167,16 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
     await shoal("ingress enable --reload-grace 20m");
     await everywhere("a reload", async (host) => (await oldWorkersOf(host)) === 2);
     await shoal("ingress enable --reload-grace 3s");
-    await waitFor("the notice", async () => (await shoal("ingress ls")).includes("a reload is waiting"));
+    await waitFor("the notice", async () =>
+      (await shoal("ingress ls")).includes("a reload is waiting"),
+    );
     await Promise.all([requests, webSockets, later].map(expectNoLoss));
     for (const host of lab.hosts) expect(await oldWorkersOf(host)).toBe(2);
     for (const load of [webSockets, later]) load.kill();
-    await everywhere("the end of all old workers", async (host) => (await oldWorkersOf(host)) === 0);
+    await everywhere(
+      "the end of all old workers",
+      async (host) => (await oldWorkersOf(host)) === 0,
+    );
     await expectNoLoss(requests);
   });
 
@@ -180,7 +194,9 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
 
   test("the access log has the client's address, and the metrics count each route", async () => {
     const logs = await lab.host(1).docker(...words("service logs --tail 20 shoal-ingress"));
-    expect(logs).toContain(`client=${lab.client.address} host=${WEB} method=POST path="/" status=200`);
+    expect(logs).toContain(
+      `client=${lab.client.address} host=${WEB} method=POST path="/" status=200`,
+    );
     const series = `shoal_ingress_responses_total{service="web",host="${WEB}",path="/"`;
     const metrics = await metricsOf(lab.host(2));
     expect(Number(metrics.split(`${series},code="2xx"} `)[1]?.split("\n")[0])).toBeGreaterThan(0);
@@ -212,7 +228,10 @@ describeLab("ingress proxy", { hosts: IS_FULL ? 3 : 2, agents: true }, (made) =>
     await lab.host(1).startAgent();
     await waitFor("the manager", () => shoal("ingress ls"));
     await shoal("ingress disable --yes");
-    await everywhere("the removal", async (host) => (await host.run(["ls", `${PROXY_DIR}/config`])) === "");
+    await everywhere(
+      "the removal",
+      async (host) => (await host.run(["ls", `${PROXY_DIR}/config`])) === "",
+    );
     await everywhere("the stop", async (host) => (await proxyOf(host)) === "");
     await lab.host(2).docker("swarm", "leave");
     expect((await lab.host(2).tryRun(["ls", PROXY_DIR])).code).not.toBe(0);

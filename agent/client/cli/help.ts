@@ -13,6 +13,7 @@ import canary from "../../manual/canary.md" with { type: "text" };
 import cluster from "../../manual/cluster.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
 import ingress from "../../manual/ingress.md" with { type: "text" };
+import ingressProxy from "../../manual/ingress-proxy.md" with { type: "text" };
 import certificates from "../../manual/certificates.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
@@ -59,6 +60,7 @@ export const PAGES: Record<Topic, string> = {
   canary,
   deploy,
   ingress,
+  "ingress-proxy": ingressProxy,
   certificates,
   images,
   stateful,

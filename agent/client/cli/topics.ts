@@ -13,6 +13,7 @@ export const TOPICS = [
   "services",
   "stacks",
   "certificates",
+  "ingress-proxy",
   "builds",
   "canary",
   "images",

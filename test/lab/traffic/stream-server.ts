@@ -8,7 +8,10 @@ Bun.serve({
 });
 createServer()
   .on("stream", (stream: ServerHttp2Stream) => {
-    stream.respond({ ":status": 200, "content-type": "application/grpc" }, { waitForTrailers: true });
+    stream.respond(
+      { ":status": 200, "content-type": "application/grpc" },
+      { waitForTrailers: true },
+    );
     stream.on("wantTrailers", () => stream.sendTrailers({ "grpc-status": "0" }));
     stream.on("error", () => undefined).pipe(stream);
   })

@@ -1,5 +1,13 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -8,14 +16,22 @@ import type { MeshTable } from "../../../net/endpoints/table.ts";
 import { createProxyLink, type ProxyLink, routedServices } from "../../../net/mesh/proxy-link.ts";
 import { LAB_TASKS, labEndpoint, labService, labTable } from "./lab-state.ts";
 
-const INGRESS = { httpPort: 8_080, httpsPort: 8_443, reloadGraceMs: 1_000, oldWorkersMax: 1, hasAccessLog: true };
+const INGRESS = {
+  httpPort: 8_080,
+  httpsPort: 8_443,
+  reloadGraceMs: 1_000,
+  oldWorkersMax: 1,
+  hasAccessLog: true,
+};
 
 let dir = "";
 let table: MeshTable;
 let link: ProxyLink;
 
 function route(name: string, more: Partial<ServiceEntry> = {}): void {
-  const routes = [{ host: `${name}.test`, path: "/", port: 80, protocol: "http", tls: "off" } as const];
+  const routes = [
+    { host: `${name}.test`, path: "/", port: 80, protocol: "http", tls: "off" } as const,
+  ];
   table.services.set(`service/service-${name}`, { ...labService(name), routes, ...more });
 }
 

@@ -93,7 +93,7 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
       ["only.w.test", "/other", 404],
       ["only.w.test", "/api/../other", 400],
       ["only.w.test", "/api/%2E%2e/other", 400],
-      ["only.w.test/api", "/other", 400],
+      ["only.w.test/api", "/other", 404],
       ["empty.test", "/", 503],
     ];
     const actual = () =>
@@ -118,7 +118,12 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     await proxy.route(proxy.service("web", ["a.test"], [2]));
     await proxy.start();
     const names = ["for", "proto", "host", "port", "user"].map((name) => `x-forwarded-${name}`);
-    const headers = Object.fromEntries([...names, "forwarded", "x-real-ip"].map((n) => [n, "no"]));
+    const headers = Object.fromEntries(
+      [...names, "forwarded", "x-real-ip", "x_forwarded_for", "x-forwarded_for"].map((n) => [
+        n,
+        "no",
+      ]),
+    );
     const { body } = await proxy.call("a.test:81", "/page?token=secret", { headers });
     const { connection: _, ...seen } = (JSON.parse(body) as Echo).headers;
     expect(seen).toEqual({
@@ -339,7 +344,11 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     const { body } = await proxy.call("a.test", "/", { agent, method: "POST" });
     expect(JSON.parse(body)).toMatchObject({
       task: "3",
-      headers: { "x-forwarded-for": "127.0.0.1", "x-forwarded-proto": "http" },
+      headers: {
+        "x-forwarded-for": "127.0.0.1",
+        "x-forwarded-proto": "http",
+        "x-forwarded-port": String(proxy.input.settings.httpPort),
+      },
     });
     agent.destroy();
     const { routes: metrics } = await proxy.controller.metrics();
