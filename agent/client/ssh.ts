@@ -201,11 +201,21 @@ const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head
  * Opens a local socket that tunnels to the target over SSH, and returns its path. The socket and its ssh processes do
  * not keep this process alive, and are removed when it exits. If a connection fails, the client gets an HTTP 503
  * response with the reason.
- * @throws {ClusterError} with code `unavailable` if ssh is not installed.
+ * @throws {ClusterError} with code `unavailable` if ssh is not installed, or the socket cannot be created.
  */
 export function openSshSocket(target: SshTarget): string {
   findSsh(target);
-  const dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
+  const noSocket = () =>
+    new ClusterError(
+      "unavailable",
+      `Cannot reach the cluster at ${sshName(target)}: failed to create a Unix socket in ${tmpdir()}. Set TMPDIR (on Windows, TEMP) to a writable local directory with a short path, or use a tcp:// endpoint`,
+    );
+  let dir: string;
+  try {
+    dir = mkdtempSync(join(tmpdir(), "shoal-ssh-"));
+  } catch {
+    throw noSocket();
+  }
   const path = join(dir, "docker.sock");
   const connections = new Set<SshConnection>();
   const serve = (client: net.Socket) => {
@@ -234,12 +244,15 @@ export function openSshSocket(target: SshTarget): string {
       connection.ssh.kill();
     });
   };
-  net.createServer({ allowHalfOpen: true }, serve).listen(path).unref();
+  const server = net.createServer({ allowHalfOpen: true }, serve).listen(path).unref();
   cleanUpAtExit(() => {
     for (const { ssh } of connections) ssh.kill();
     rmSync(dir, { recursive: true, force: true });
   });
-  return path;
+  // Bun binds the socket at once, but emits a failure later.
+  if (server.listening) return path;
+  server.on("error", () => undefined);
+  throw noSocket();
 }
 
 /** Pipes a client to an ssh process. Calls `refuse` if ssh exits before the response starts. */

@@ -129,6 +129,9 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     expect(why("ssh://closed.invalid")).rejects.toThrow("without a prompt");
     expect(why("ssh://bare.invalid")).rejects.toThrow("docker is not installed on that host");
     expect(why("ssh://h1.invalid/no/such.sock")).rejects.toThrow("dial unix /no/such.sock");
+    process.env["TMPDIR"] = "/no/such";
+    expect(() => apiOf("ssh://h1.invalid")).toThrow("failed to create a Unix socket in /no/such");
+    process.env["TMPDIR"] = dir;
     process.env["PATH"] = "/no/such";
     expect(() => apiOf("ssh://h1.invalid")).toThrow("ssh is not installed on this machine");
     process.env["PATH"] = `${dir}${delimiter}${PATH}`;
