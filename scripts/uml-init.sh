@@ -24,9 +24,11 @@ if [ -n "${HAS_LAB:-}" ]; then
   mount -t cgroup2 cgroup2 /sys/fs/cgroup
   # hostfs cannot be an overlay's upper layer. The lab cannot be under /run either, which each of its hosts replaces.
   mount -t tmpfs -o size=75% tmpfs /mnt
-  export SHOAL_LAB_DIR=/mnt/lab
-  # For the same reason, the lab's hosts do not see /run/bin.
-  mount --bind /usr/sbin/xtables-legacy-multi /usr/sbin/xtables-nft-multi
+  export SHOAL_LAB_DIR=/mnt/lab SHOAL_LAB_HANG_MS=400000
+  # For the same reason, the lab's hosts do not see /run/bin. The overlay keeps the machine's /etc unchanged.
+  mkdir /mnt/etc /mnt/etc-work
+  mount -t overlay -o lowerdir=/etc,upperdir=/mnt/etc,workdir=/mnt/etc-work overlay /etc
+  for tool in /run/bin/ip*tables*; do ln -sf /usr/sbin/xtables-legacy-multi "/etc/alternatives/${tool##*/}"; done
   # The engine runs the real modprobe, which does not find these modules.
   for module in ip_tables ip6_tables overlay br_netfilter vxlan ip_vs ip_vs_rr xt_ipvs; do modprobe $module; done
 fi

@@ -72,6 +72,7 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
   writeFileSync(join(dir, "payload.sh"), `${lines.join("\n")}\n`);
   const child = Bun.spawn(
     [
+      ...(options.hasLab ? onOneCpu() : []),
       KERNEL,
       `mem=${options.hasLab ? LAB_MEMORY : MEMORY}`,
       "root=/dev/root",
@@ -114,6 +115,15 @@ export async function runInUml(options: UmlOptions): Promise<UmlResult> {
     read: (name) => read(join(dir, "out", name)),
     remove: () => rmSync(dir, { recursive: true, force: true }),
   };
+}
+
+/**
+ * Returns a command prefix that keeps the guest on one CPU. Each page fault of a guest process switches to the kernel's
+ * process and back, which is much faster within one CPU.
+ */
+function onOneCpu(): string[] {
+  const last = /^Cpus_allowed_list:.*?(\d+)$/m.exec(readFileSync("/proc/self/status", "utf8"))?.[1];
+  return last === undefined ? [] : ["taskset", "--cpu-list", last];
 }
 
 /** Creates a temporary directory for this process, and removes those left by processes that have exited. */

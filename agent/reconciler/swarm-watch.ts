@@ -12,6 +12,9 @@ const PORTS_PERIOD_MS = 1_000;
 const LISTS_PERIOD_MS = 10_000;
 /** The polling period of everything while a task waits for Swarm, because its service is down during that time. */
 const WAITING_PERIOD_MS = 400;
+/** Reading the ports takes the iptables lock, so the period is at least this multiple of a reading's duration. */
+const PORTS_PAUSE_FACTOR = 10;
+const PORTS_PERIOD_MS_MAX = 15_000;
 
 export type SwarmUsage = {
   networkNames: ReadonlySet<string>;
@@ -53,6 +56,7 @@ export function createSwarmWatch(options: {
   let isStale = false;
   let listedAtMs = -Infinity;
   let polledAtMs = -Infinity;
+  let pauseMs = 0;
   let sentPorts = "";
   const isDue = (atMs: UnixMs, periodMs: number) => Math.abs(nowMs() - atMs) >= periodMs;
 
@@ -71,14 +75,16 @@ export function createSwarmWatch(options: {
         [containers, networks] = await Promise.all([reader.containers(), reader.networks()]);
         listedAtMs = nowMs();
       }
-      const periodMs = isWaiting ? WAITING_PERIOD_MS : PORTS_PERIOD_MS;
+      const periodMs = () => Math.max(pauseMs, isWaiting ? WAITING_PERIOD_MS : PORTS_PERIOD_MS);
       if (!networks.some(({ isIngress }) => isIngress)) {
         // The engine can leave its NAT rules behind when it leaves Swarm.
         ingressPorts = [];
         polledAtMs = nowMs();
-      } else if (isDue(polledAtMs, periodMs)) {
+      } else if (isDue(polledAtMs, periodMs())) {
+        const startedAtMs = nowMs();
         ingressPorts = (await reader.ingressPorts()) ?? ingressPorts;
         polledAtMs = nowMs();
+        pauseMs = Math.min((polledAtMs - startedAtMs) * PORTS_PAUSE_FACTOR, PORTS_PERIOD_MS_MAX);
       }
       const ports = new Set([...ingressPorts, ...containers.flatMap((one) => one.ports)].sort());
       const text = [...ports].join();
@@ -92,7 +98,7 @@ export function createSwarmWatch(options: {
         ),
         ports,
       };
-      return { usage, wakeAtMs: polledAtMs + periodMs };
+      return { usage, wakeAtMs: polledAtMs + periodMs() };
     },
   };
 }

@@ -7,8 +7,8 @@
 
 export type CommandResult = { code: number; stdout: string; stderr: string };
 
-/** The default timeout of one command or one wait. */
-export const HANG_MS = 180_000;
+/** The default timeout of one command or one wait. User-Mode Linux sets a longer one. */
+export const HANG_MS = Number(process.env["SHOAL_LAB_HANG_MS"] ?? 180_000);
 /** The timeout of one test, or of a command that does as much work as a test. */
 export const LONG_HANG_MS = 5 * HANG_MS;
 /** The timeout of later waits in a test file once one has timed out. They usually fail for the same reason. */

@@ -24,9 +24,12 @@ export async function describeUmlTests(options: {
   rowsMin: number;
   /** True if the file creates a lab. */
   hasLab?: boolean;
+  env?: Record<string, string>;
+  /** If set, the tests are skipped with this reason. */
+  obstacle?: string | undefined;
 }): Promise<void> {
-  const { title, file, rowsMin, hasLab = false } = options;
-  const obstacle = fullOnlyObstacle ?? umlObstacle();
+  const { title, file, rowsMin, hasLab = false, env = {} } = options;
+  const obstacle = fullOnlyObstacle ?? options.obstacle ?? umlObstacle();
   if (obstacle !== undefined) {
     describe.skip(`${title} (skipped: ${obstacle})`, () => {
       test("all tests", () => undefined);
@@ -42,6 +45,7 @@ export async function describeUmlTests(options: {
       process.execPath,
     ],
     cwd: ROOT,
+    env,
     hasLab,
     timeoutMs: RUN_MS,
   });

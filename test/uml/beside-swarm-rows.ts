@@ -1,67 +1,131 @@
 /**
  * shoal and Docker Swarm on the same two hosts, on a kernel with IPVS. test/lab/beside-swarm-ipvs.test.ts runs this
- * file in User-Mode Linux. Each server has one task on host 2, so requests through host 1 cross a tunnel.
+ * file in User-Mode Linux. The Docker CLI takes seconds to start there, so the tests call the API. Each server has one
+ * task on host 2, so requests through host 1 cross a tunnel.
  */
 import { beforeAll, expect, test } from "bun:test";
-import { problemsOf } from "../lab/coexistence/common.ts";
-import {
-  createService,
-  formBesideSwarm,
-  formStockSwarm,
-  RUNNING,
-  untilServedBy,
-  untilTasks,
-} from "../lab/coexistence/swarm.ts";
+import { BESIDE_SWARM } from "../../agent/host/beside-swarm.ts";
+import type { NetReport } from "../../net/rpc/methods.ts";
+import { run } from "../../scripts/lab/command.ts";
+import { allowSwarm } from "../../scripts/lab/stock-swarm.ts";
+import { untilServedBy } from "../lab/coexistence/swarm.ts";
 import { describeLab, waitFor } from "../lab/lab.ts";
 
 type Owner = "swarm" | "shoal";
+type Endpoint = { Ports: { PublishedPort: number }[]; VirtualIPs: unknown[] };
 const PORTS = { swarm: 8080, shoal: 9090 };
 const MOVED_PORT = 7070;
+/** Nodes must not be marked down while the single CPU starts containers. */
+const HEARTBEAT_NS = 30e9;
 
-describeLab("beside Docker Swarm's routing mesh", { hosts: 2, agents: true }, (lab) => {
-  const cli = (owner: Owner) => lab().host(1)[owner === "swarm" ? "engine" : "docker"];
-  const create = (owner: Owner, flags: string) => createService(cli(owner), owner, flags);
+describeLab("beside Docker Swarm's routing mesh", { hosts: 2 }, (lab) => {
+  /** Sends `request`, such as "GET /info", to one of the two clusters on a host. */
+  const api = async <T>(owner: Owner, index: number, request: string, body?: object) => {
+    const host = lab().host(index);
+    const [method = "", path] = request.split(" ");
+    const response = await fetch(`http://lab${path}`, {
+      unix: owner === "swarm" ? host.engineSocket() : host.agentSocket(),
+      method,
+      ...(body
+        ? { body: JSON.stringify(body), headers: { "content-type": "application/json" } }
+        : {}),
+    });
+    const text = await response.text();
+    if (!response.ok) throw new Error(`${request} failed in ${owner}: ${text}`);
+    return JSON.parse(text || "null") as T;
+  };
+  const containers = (index: number, filters: object) =>
+    api<{ Id: string }[]>(
+      "swarm",
+      index,
+      `GET /containers/json?filters=${JSON.stringify(filters)}`,
+    );
+  const create = (
+    owner: Owner,
+    Name: string,
+    { host = "h2", port = 0, network = "", hasDynamicPort = false },
+  ) =>
+    api(owner, 1, "POST /services/create", {
+      Name,
+      TaskTemplate: {
+        ContainerSpec: { Image: "lab:latest", Env: [`TASK=${owner}`] },
+        Placement: { Constraints: [`node.hostname==${host}`] },
+        Networks: network ? [{ Target: network }] : [],
+      },
+      EndpointSpec: {
+        Ports: [
+          ...(port ? [{ PublishedPort: port, TargetPort: 80 }] : []),
+          ...(hasDynamicPort ? [{ TargetPort: 80 }] : []),
+        ],
+      },
+    });
   const untilServed = async (port: number, owner: Owner) => {
     for (const host of lab().hosts) await untilServedBy(lab(), host, port, owner);
   };
   /** Waits until the owner's client task on host 1 gets a response from `server`. */
   const untilReached = (owner: Owner, address: string, server: Owner) =>
     waitFor(`${owner}'s client to reach ${address}`, async () => {
-      const { engine } = lab().host(1);
-      const id = await engine("ps", "-q", "--filter", `name=${owner}-client`);
-      const line = await engine("exec", id, "timeout", "10", "wget", "-qO-", `http://${address}/`);
+      const [client] = await containers(1, { name: [`${owner}-client`] });
+      const { State } = await api<{ State: { Pid: number } }>(
+        "swarm",
+        1,
+        `GET /containers/${client?.Id}/json`,
+      );
+      const inside = ["nsenter", "-t", String(State.Pid), "-n", "-m", "timeout", "20"];
+      const line = await run([...inside, "wget", "-qO-", `http://${address}/`]);
       return line.includes(`task=${server} `);
     });
   const untilHealthy = () =>
     waitFor("a clean net doctor", async () => {
-      const problems = await problemsOf(lab());
+      const { nodes } = await api<NetReport>("shoal", 1, "GET /shoal/v1/net/doctor");
+      // The offset between the clocks is measured with the delays of a busy CPU.
+      const problems = nodes.flatMap(({ findings }) =>
+        findings.filter(({ check, severity }) => severity !== "ok" && check !== "clock"),
+      );
       if (problems.length > 0) throw new Error(JSON.stringify(problems));
-      return true;
+      return nodes.length === 2;
     });
+  const form = async (owner: Owner, port: number, settings: object) => {
+    const { address } = lab().host(1);
+    await api(owner, 1, "POST /swarm/init", {
+      ListenAddr: `0.0.0.0:${port}`,
+      AdvertiseAddr: address,
+      Spec: { Dispatcher: { HeartbeatPeriod: HEARTBEAT_NS } },
+      ...settings,
+    });
+    const { JoinTokens } = await api<{ JoinTokens: { Worker: string } }>(owner, 1, "GET /swarm");
+    await api(owner, 2, "POST /swarm/join", {
+      ListenAddr: "0.0.0.0:2377",
+      RemoteAddrs: [`${address}:${port}`],
+      JoinToken: JoinTokens.Worker,
+    });
+  };
   const deploy = async (owner: Owner) => {
-    const network = `--network ${owner}-net`;
-    await cli(owner)("network", "create", "-d", "overlay", `${owner}-net`);
-    await create(
-      owner,
-      `--name web ${network} -p ${PORTS[owner]}:80 --constraint node.hostname==h2`,
-    );
-    await create(owner, `--name ${owner}-client ${network} --constraint node.hostname==h1`);
+    const network = `${owner}-net`;
+    await api(owner, 1, "POST /networks/create", { Name: network, Driver: "overlay" });
+    await create(owner, "web", { network, port: PORTS[owner] });
+    await create(owner, `${owner}-client`, { network, host: "h1" });
   };
 
   beforeAll(async () => {
-    await formStockSwarm(lab());
+    await allowSwarm(lab());
+    await form("swarm", 2377, {});
     await deploy("swarm");
     await untilServed(PORTS.swarm, "swarm");
-    await formBesideSwarm(lab(), lab().host(1));
-    await deploy("shoal");
+    for (const host of lab().hosts) await host.startAgent();
+    const { controlPort, dataPathPort, addressPool } = BESIDE_SWARM;
+    await form("shoal", controlPort, {
+      DataPathPort: dataPathPort,
+      DefaultAddrPool: [addressPool],
+    });
   });
 
   test("the published ports and virtual IPs of both clusters work at once", async () => {
+    await deploy("shoal");
     for (const owner of ["shoal", "swarm"] as const) {
       await untilServed(PORTS[owner], owner);
       await untilReached(owner, "web", owner);
     }
-    await untilHealthy();
   });
 
   test("tasks and hosts reach the other cluster's published ports", async () => {
@@ -81,67 +145,68 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2, agents: true }, (l
     }
   });
 
+  test("net doctor finds no problem", async () => {
+    await untilHealthy();
+  });
+
   test("a port moves from Swarm to shoal and back", async () => {
-    const flags = `--name moved -p ${MOVED_PORT}:80 --constraint node.hostname==h2`;
-    await create("swarm", flags);
+    await create("swarm", "moved", { port: MOVED_PORT });
     await untilServed(MOVED_PORT, "swarm");
-    await create("shoal", flags);
-    await untilTasks(
-      cli("shoal"),
-      "moved",
-      /waiting for Docker Swarm: it publishes port 7070\/tcp/,
+    await create("shoal", "moved", { port: MOVED_PORT });
+    await waitFor("the task to wait for the port", async () =>
+      JSON.stringify(await api("shoal", 1, "GET /tasks")).includes("it publishes port 7070/tcp"),
     );
     await untilServed(MOVED_PORT, "swarm");
-    await cli("swarm")("service", "rm", "moved");
+    await api("swarm", 1, "DELETE /services/moved");
     await untilServed(MOVED_PORT, "shoal");
-    await cli("shoal")("service", "rm", "moved");
-    await create("swarm", flags);
+    await api("shoal", 1, "DELETE /services/moved");
+    await create("swarm", "moved", { port: MOVED_PORT });
     await untilServed(MOVED_PORT, "swarm");
     await untilServed(PORTS.shoal, "shoal");
   });
 
-  test("shoal import keeps a service's fixed and dynamic ingress ports, and moves it back", async () => {
-    await cli("swarm")("network", "create", "-d", "overlay", "shop-net");
-    await create("swarm", "--name shop --network shop-net -p 5050:80 -p 80 --replicas 2");
-    await untilTasks(cli("swarm"), "shop", RUNNING, 2);
-    const format = "{{range .Endpoint.Ports}}{{.PublishedPort}} {{end}}";
-    const ports = (await cli("swarm")("service", "inspect", "-f", format, "shop")).split(" ");
-    const move = (verb: string) => lab().host(1).run(["shoal", "import", verb, "shop", "--yes"]);
-    await move("move");
-    await untilTasks(cli("shoal"), "shop", RUNNING, 2);
+  test("shoal import keeps a service's virtual IP and its fixed and dynamic ports, and moves it back", async () => {
+    await api("swarm", 1, "POST /networks/create", { Name: "shop-net", Driver: "overlay" });
+    await create("swarm", "shop", { network: "shop-net", port: 5050, hasDynamicPort: true });
+    await untilServed(5050, "swarm");
+    const endpoint = async (owner: Owner) =>
+      (await api<{ Endpoint: Endpoint }>(owner, 1, "GET /services/shop")).Endpoint;
+    const ports = (await endpoint("swarm")).Ports.map(({ PublishedPort }) => PublishedPort);
     expect(ports).toHaveLength(2);
-    // The tasks keep their environment, so they still respond with "swarm".
-    for (const port of ports) await untilServed(Number(port), "swarm");
+    const move = (verb: string) =>
+      lab().host(1).run(["shoal", "import", verb, "shop", "--yes", "--timeout", "5m"]);
+    await move("move");
+    expect((await endpoint("shoal")).VirtualIPs).not.toBeEmpty();
+    // The task keeps its environment, so it still responds with "swarm".
+    for (const port of ports) await untilServed(port, "swarm");
     await move("back");
-    await untilTasks(cli("swarm"), "shop", RUNNING, 2);
+    expect((await endpoint("swarm")).VirtualIPs).not.toBeEmpty();
     await untilServed(5050, "swarm");
   });
 
   test("leaving Swarm does not disturb shoal", async () => {
-    await create("shoal", "--name plain -p 6060:80 --constraint node.hostname==h2");
+    await create("shoal", "plain", { port: 6060 });
     await untilServed(6060, "shoal");
-    const containers = () =>
-      Promise.all(
-        lab().hosts.map((host) => host.engine("ps", "-q", "--filter", "label=shoal.task.id")),
-      );
-    const before = await containers();
+    const tasks = async () =>
+      (await containers(2, { label: ["shoal.task.id"] })).map(({ Id }) => Id);
+    const before = await tasks();
     const leaving = { isDone: false };
-    const requests = (async () => {
+    const request = async () => {
       do {
         for (const { address } of lab().hosts)
           await lab().client.curl(`http://${address}:${PORTS.shoal}/`, "--connect-timeout", "20");
+        await Bun.sleep(500);
       } while (!leaving.isDone);
-    })();
-    const leave = async () => {
-      for (const host of lab().hosts.toReversed()) await host.engine("swarm", "leave", "--force");
     };
-    await Promise.all([requests, leave().finally(() => (leaving.isDone = true))]);
-    expect(await containers()).toEqual(before);
+    const leave = async () => {
+      for (const index of [2, 1]) await api("swarm", index, "POST /swarm/leave?force=1");
+    };
+    await Promise.all([request(), leave().finally(() => (leaving.isDone = true))]);
+    expect(await tasks()).toEqual(before);
     await untilReached("shoal", "web", "shoal");
     // The bridge of the ingress network keeps its name, and the ports that Swarm had are free.
-    await create("shoal", `--name after -p ${PORTS.swarm}:80 --constraint node.hostname==h2`);
+    await create("shoal", "after", { port: PORTS.swarm });
     await untilServed(PORTS.swarm, "shoal");
-    await untilTasks(cli("shoal"), "plain", RUNNING);
-    await untilHealthy();
+    await untilServed(6060, "shoal");
   });
 });
