@@ -37,7 +37,7 @@ import type { MeshOutput } from "./protocol.ts";
 import { createProxyLink, type ProxyLink } from "./proxy-link.ts";
 import { createReconciler } from "./reconcile.ts";
 import { createReport, type Report } from "./report.ts";
-import { createRounds } from "./rounds.ts";
+import { createRounds, type Rounds } from "./rounds.ts";
 import { kernelRouting } from "./routing.ts";
 import { createStaleFlowCleaner } from "./stale-flows.ts";
 import { createTableSaver } from "./table-file.ts";
@@ -242,13 +242,7 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
     status: () => meshStatus(backend.current(), report),
     connections: async () => withServiceNames(await totals.read(), table),
     proxy,
-    settled: async () => {
-      await rounds.done();
-      while (isBusy()) {
-        await Bun.sleep(5);
-        await rounds.done();
-      }
-    },
+    settled: () => untilIdle(rounds, isBusy),
     check: async () => {
       await rounds.done();
       await check();
@@ -298,6 +292,14 @@ export async function startMesh(options: MeshOptions): Promise<Mesh> {
       dns?.close();
     },
   };
+}
+
+async function untilIdle(rounds: Rounds, isBusy: () => boolean): Promise<void> {
+  await rounds.done();
+  while (isBusy()) {
+    await Bun.sleep(5);
+    await rounds.done();
+  }
 }
 
 function withServiceNames(

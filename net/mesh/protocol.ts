@@ -82,7 +82,7 @@ export type MeshResponse =
   | { type: "done" };
 
 export type MeshOutput =
-  /** Reports that all updates from the managers up to sequence number `mark` are in effect in the kernel, DNS and proxy. */
+  /** Reports that the managers' updates up to sequence number `mark` are in effect in the kernel, DNS and proxy. */
   | { type: "applied"; mark: number }
   /**
    * Reports that kernel objects differed from the desired state and were repaired. `what` lists each kind of object

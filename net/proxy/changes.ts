@@ -10,6 +10,7 @@ export type Changes = {
   cleanup: string[];
 };
 
+/** Returns no commands if the worker already has these routes and maps. */
 export function changesFor(
   state: WorkerState,
   routes: readonly AssignedRoute[],

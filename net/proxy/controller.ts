@@ -79,6 +79,7 @@ export type ProxyController = {
   stop(): Promise<void>;
 };
 
+/** Starts the controller. It writes nothing until it has an update and a proxy container has started. */
 export function startProxyController(options: ProxyOptions): ProxyController {
   const proxy = new ProxyReconciler(options);
   let tail = Promise.resolve();

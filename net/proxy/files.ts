@@ -16,6 +16,7 @@ const INDEX_FILE = "certificates.json";
  */
 const PLACEHOLDER_FILE = "placeholder.pem";
 
+/** Creates the accessor of the proxy's directory `dir`, which need not exist. */
 export function createProxyFiles(dir: string) {
   const configDir = join(dir, CONFIG_DIR);
   const pathOf = (name: string) => join(configDir, name);

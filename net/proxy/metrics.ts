@@ -23,6 +23,7 @@ type Counters = RouteMetrics["counters"];
 const countersOf = (read: (name: RouteCounter) => number) =>
   Object.fromEntries(COUNTERS.map((name) => [name, read(name)])) as Counters;
 
+/** Creates the totals, which count from the first sample on. */
 export function createRouteTotals() {
   /** The routes by backend. */
   let routes = new Map<string, RouteMetrics>();

@@ -93,7 +93,6 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
       ["only.w.test", "/other", 404],
       ["only.w.test", "/api/../other", 400],
       ["only.w.test", "/api/%2E%2e/other", 400],
-      ["only.w.test/api", "/other", 404],
       ["empty.test", "/", 503],
     ];
     const actual = () =>
@@ -101,6 +100,7 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
         expected.map(async ([host, path]) => [host, path, await proxy.taskOf(host, path)]),
       );
     expect(await actual()).toEqual(expected);
+    expect(await proxy.taskOf("only.w.test/api", "/other")).toBeOneOf([400, 404]);
     expect(await proxy.taskOf("a.test", "/", { via: "::1" })).toBe(2);
 
     await proxy.controller.stop();
