@@ -27,6 +27,12 @@ describe("awaitedPorts()", () => {
       {},
       ["80/tcp", "443/tcp", "53/udp"],
     ],
+    [
+      "the ports of HTTP routes",
+      web({ serviceLabels: { "shoal.ingress.host": "a,b", "shoal.ingress.port": "3000" } }),
+      {},
+      ["80/tcp", "3000/tcp"],
+    ],
     ["none for SCTP", web({ ports: published("9/sctp") }), {}, []],
     ["any port of a container that others can call", aTask("t1"), {}, ["any"]],
     ["none on the default bridge", aTask("t1"), { dockerNetworks: ["bridge"] }, []],
