@@ -82,7 +82,7 @@ export function checkGroup(survey: Survey, group: Group): Findings {
     const conflict = subnetConflict(survey, network);
     if (conflict !== undefined) {
       warnings.push(
-        `network ${network.Name} gets a new subnet, because ${subnetsOf(network).join(", ")} may overlap ${conflict}`,
+        `network ${network.Name} gets a new subnet, because ${subnetsOf(network).join(", ")} may overlap ${conflict}: if your stack file sets this subnet, remove it there`,
       );
     }
     const clash = survey.hosts.find(({ networks }) =>

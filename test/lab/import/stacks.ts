@@ -1,6 +1,7 @@
 /** Deploys the Swarm that import.test.ts moves. */
 import { copyFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { isJob, type ServiceSpec } from "../../../core/objects/service.ts";
 import { run } from "../../../scripts/lab/command.ts";
 import type { Host } from "../../../scripts/lab/host.ts";
 import { startRegistry } from "../../../scripts/lab/registry.ts";
@@ -104,6 +105,11 @@ export async function specsOf(cli: Cli, services: string[]): Promise<Record<stri
     names.set(id, await cli("network", "inspect", "-f", "{{.Name}}", id));
   const withoutIds = (key: string, value: unknown) =>
     /^(?:Secret|Config)ID$/.test(key) ? undefined : (names.get(value) ?? value);
-  const specs = text.split("\n").map((line) => JSON.parse(line, withoutIds) as { Name: string });
+  const specs = text.split("\n").map((line) => JSON.parse(line, withoutIds) as ServiceSpec);
+  // Swarm shows default update settings even for a job, which cannot have any.
+  for (const spec of specs.filter(isJob)) {
+    delete spec.UpdateConfig;
+    delete spec.RollbackConfig;
+  }
   return Object.fromEntries(specs.map((spec) => [spec.Name, spec]));
 }
