@@ -29,6 +29,8 @@ if [ -n "${HAS_LAB:-}" ]; then
   mkdir /mnt/etc /mnt/etc-work
   mount -t overlay -o lowerdir=/etc,upperdir=/mnt/etc,workdir=/mnt/etc-work overlay /etc
   for tool in /run/bin/ip*tables*; do ln -sf /usr/sbin/xtables-legacy-multi "/etc/alternatives/${tool##*/}"; done
+  # Swarm's load balancer namespaces inherit this setting from the first namespace, where no engine runs to enable it.
+  echo 1 > /proc/sys/net/ipv4/ip_forward
   # The engine runs the real modprobe, which does not find these modules.
   for module in ip_tables ip6_tables overlay br_netfilter vxlan ip_vs ip_vs_rr xt_ipvs; do modprobe $module; done
 fi

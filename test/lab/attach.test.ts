@@ -89,7 +89,7 @@ describeLab("attachable networks", { hosts: 2, agents: true }, (made) => {
     await waitFor("the network to go", () => docker(1, "network rm shop"));
   });
 
-  test("a removed network's name is reusable at once on every node, although its bridge lingers", async () => {
+  test("a removed network's name is reusable at once on every node", async () => {
     const gone = "network shop not found";
     for (const host of [1, 2]) {
       const inspected = await lab.host(host).tryRun(["docker", "network", "inspect", "shop"]);
