@@ -2,6 +2,7 @@
 import { beforeAll, expect, test } from "bun:test";
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { buildCommit, LATEST_RELEASED_COMMIT } from "../../scripts/build-commit.ts";
 import {
   buildArchive,
   createArguments,
@@ -16,7 +17,7 @@ import { run, waitFor } from "../../scripts/lab/command.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { labSkipReason } from "./lab.ts";
-import { addUser, runOnTerminal, traceCommands, uninstall } from "./provision.ts";
+import { addUser, packOldRelease, runOnTerminal, traceCommands, uninstall } from "./provision.ts";
 import { describeSystemdLab, type SystemdHost } from "./systemd-lab.ts";
 
 const obstacle = labSkipReason({ tools: ["ssh", "pebble", "strace"] });
@@ -242,6 +243,23 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
       writeFileSync(knownHostsPath, known ?? "");
     },
   );
+
+  fullTest("node add installs the cluster's version, or says how", async () => {
+    await reset();
+    const old = await buildCommit(LATEST_RELEASED_COMMIT);
+    await host(1).run(["sh", "-c", "cat >/var/tmp/old"], { stdin: Bun.file(old) });
+    await host(1).install("--binary", "/var/tmp/old");
+    await host(1).docker("swarm", "init");
+    const add = "node add -H ssh://root@h1 root@h2";
+    expect((await shoal(add)).stderr).toContain("Cannot find shoal 0.2.0");
+    const pid = await agentPid(host(1));
+    await succeed(`${add} --release ${await packOldRelease(scene, old, "0.2.0")}`);
+    expect(await host(2).run(["shoal", "--version"])).toStartWith("0.2.0");
+    expect([await nodes(), await agentPid(host(1))]).toEqual([
+      ["h1 Ready manager", "h2 Ready"],
+      pid,
+    ]);
+  });
 
   fullTest("needs --beside-swarm on the hosts of a Swarm, and leaves it running", async () => {
     await reset();

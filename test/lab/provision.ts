@@ -1,8 +1,8 @@
 /** Helpers of journey.test.ts: users, a terminal, and a record of all command lines. */
-import { readFileSync } from "node:fs";
+import { copyFileSync, mkdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { Scene } from "../../scripts/journey/steps.ts";
-import { waitFor } from "../../scripts/lab/command.ts";
+import { run, waitFor } from "../../scripts/lab/command.ts";
 import type { SystemdHost } from "./systemd-lab.ts";
 
 /** Creates a user who accepts the workstation's key. `sudoRule` is the command part of a sudoers line. */
@@ -21,6 +21,21 @@ export async function addUser(
 
 export async function uninstall(host: SystemdHost): Promise<void> {
   await host.run([join(import.meta.dir, "../../scripts/install.sh"), "--uninstall", "--force"]);
+}
+
+/** Returns a release directory for the binary of a version that had no archives. */
+export async function packOldRelease(
+  scene: Scene,
+  binary: string,
+  version: string,
+): Promise<string> {
+  const dir = join(scene.workstation.home, version);
+  const name = `shoal-${version}-linux-${process.arch === "x64" ? "amd64" : "arm64"}`;
+  mkdirSync(join(dir, name), { recursive: true });
+  copyFileSync(binary, join(dir, name, "shoal"));
+  const script = 'cd "$0"; tar -c "$1" | gzip -1 >"$1.tar.gz"; sha256sum "$1.tar.gz" >SHA256SUMS';
+  await run(["sh", "-ec", script, dir, name]);
+  return dir;
 }
 
 /** Starts shoal on the workstation, with a controlling terminal. */

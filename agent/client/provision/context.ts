@@ -1,4 +1,4 @@
-/** Creates and selects a Docker context. It writes the Docker CLI's files directly, so the CLI need not be installed. */
+/** Creates and selects a Docker context by writing the Docker CLI's files, so the CLI need not be installed. */
 import { existsSync, mkdirSync, realpathSync, statSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { z } from "zod";
