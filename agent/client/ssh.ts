@@ -76,13 +76,10 @@ function argumentsOf(
 }
 
 /** @throws {ClusterError} with code `unavailable` if ssh is not installed. */
-function findSsh(target: SshTarget): string {
+function findSsh(failure = "Cannot log in"): string {
   const program = Bun.which("ssh", { PATH: process.env["PATH"] ?? "" });
   if (program !== null) return program;
-  throw new ClusterError(
-    "unavailable",
-    `Cannot reach the cluster at ${sshName(target)}: ssh is not installed on this machine`,
-  );
+  throw new ClusterError("unavailable", `${failure}: ssh is not installed on this machine`);
 }
 
 const cleanups = new Set<() => void>();
@@ -117,7 +114,7 @@ function spawnSsh(
     ["BatchMode=yes", ...settings],
     sudo ? prefix + command : command,
   );
-  const ssh = spawn(findSsh(target), args);
+  const ssh = spawn(findSsh(), args);
   // Ignore write errors: if ssh exits early, its exit code gives the reason.
   ssh.stdin.on("error", () => undefined);
   if (sudo?.password !== undefined) ssh.stdin.write(`${sudo.password}\n`);
@@ -180,7 +177,7 @@ function* chunksOf(parts: readonly Uint8Array[], onSent?: (bytes: number) => voi
 /** Logs in once with the terminal attached, so that ssh itself can ask whether to accept an unknown host key. */
 export async function askForHostKey(target: SshTarget): Promise<void> {
   const args = argumentsOf(target, ["NumberOfPasswordPrompts=0"], "true");
-  await Bun.spawn([findSsh(target), ...args], { stdio: ["inherit", "ignore", "inherit"] }).exited;
+  await Bun.spawn([findSsh(), ...args], { stdio: ["inherit", "ignore", "inherit"] }).exited;
 }
 
 type SshConnection = {
@@ -204,7 +201,7 @@ const NEXT_STATE = { open: "responding", done: "idle", raw: "raw", "endless-head
  * @throws {ClusterError} with code `unavailable` if ssh is not installed, or the socket cannot be created.
  */
 export function openSshSocket(target: SshTarget): string {
-  findSsh(target);
+  findSsh(`Cannot reach the cluster at ${sshName(target)}`);
   const noSocket = () =>
     new ClusterError(
       "unavailable",

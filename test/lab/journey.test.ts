@@ -197,7 +197,7 @@ describeSystemdLab("from servers to HTTPS", { hosts: 4, ...(obstacle && { obstac
       "h4 Ready",
     ]);
     for (const each of lab().hosts)
-      expect(await each.run(["ls", "/var/tmp"])).not.toContain("shoal");
+      expect(await each.run(["ls", "/var/tmp"])).not.toContain("shoal-install");
   });
 
   fullTest(

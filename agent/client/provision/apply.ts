@@ -39,6 +39,16 @@ export async function applyPlan(plan: Plan, progress: Progress): Promise<ApiClie
     return failed.length === 0;
   };
 
+  const apis = new Map<Host, ApiClient>();
+  const apiOf = (host: Host) => {
+    const api = apis.get(host) ?? createClusterApi(host.root, RESPONSE_TIMEOUT_MS);
+    apis.set(host, api);
+    return api;
+  };
+  // This opens only a local socket. If that is impossible, the command fails before it has changed a host.
+  const manager = plan.cluster?.api ?? (nodes[0] && apiOf(nodes[0]));
+  if (!manager) return undefined;
+
   const isInstalled = await step(nodes, "Failed to install shoal", async (node) => {
     if (!node.binary) return;
     const text = `installing shoal ${node.binary.version}`;
@@ -51,14 +61,6 @@ export async function applyPlan(plan: Plan, progress: Progress): Promise<ApiClie
   });
   if (!isInstalled) return undefined;
 
-  const apis = new Map<Host, ApiClient>();
-  const apiOf = (host: Host) => {
-    const api = apis.get(host) ?? createClusterApi(host.root, RESPONSE_TIMEOUT_MS);
-    apis.set(host, api);
-    return api;
-  };
-  const manager = plan.cluster?.api ?? (nodes[0] && apiOf(nodes[0]));
-  if (!manager) return undefined;
   const enter = async (node: NodePlan) => {
     if (node.action !== "none") show(node, ACTIVITIES[node.action]);
     const { nodeId } = isNew(node)
