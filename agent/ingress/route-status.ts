@@ -96,7 +96,9 @@ function taskProblems(service: string, { port }: Route, ready: readonly Task[]):
   const isClosed = ({ status }: Task) =>
     status.portsSeen?.some((seen) => seen.port === `${port}/tcp` && !seen.isOpen);
   return ready.some(isClosed)
-    ? [`Tasks of ${service} do not listen on port ${port}: correct the label ${ROUTE_LABELS.port}`]
+    ? [
+        `Tasks of ${service} do not listen on port ${port}: check the label ${ROUTE_LABELS.port}, and that the application does not listen only on 127.0.0.1`,
+      ]
     : [];
 }
 

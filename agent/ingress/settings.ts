@@ -2,12 +2,15 @@
 import { X509Certificate } from "node:crypto";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
-import type { AcmeSettings, IngressSettings } from "../../core/objects/ingress.ts";
+import {
+  type AcmeSettings,
+  type IngressSettings,
+  OLD_WORKERS_MAX,
+  RELOAD_GRACE_SECONDS_MAX,
+} from "../../core/objects/ingress.ts";
 import { DEFAULT_PROXY_IMAGE } from "./proxy-service.ts";
 
 export const LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory";
-const RELOAD_GRACE_SECONDS_MAX = 7 * 86_400;
-const OLD_WORKERS_MAX = 100;
 const CA_LENGTH_MAX = 32 * 1024;
 const EMAIL = /^[\w.+%=-]{1,64}@(?:[a-z\d-]{1,63}\.){1,8}[a-z\d-]{2,63}$/i;
 const PEM_CERTIFICATE = /-----BEGIN CERTIFICATE-----[A-Za-z\d+/=\s]+-----END CERTIFICATE-----/g;

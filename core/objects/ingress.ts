@@ -8,6 +8,9 @@ export const PROXY_LABEL = "shoal.ingress-proxy";
 /** The directory in which a node's agent and its proxy exchange files. Only root may enter it. */
 export const PROXY_DIR = "/run/shoal/proxy";
 
+export const RELOAD_GRACE_SECONDS_MAX = 7 * 86_400;
+export const OLD_WORKERS_MAX = 100;
+
 /** How a route treats plain HTTP. `off` also means that the route needs no certificate. */
 export const TLS_MODES = ["redirect", "optional", "off"] as const;
 /** The protocol between the proxy and the tasks. `h2c` is HTTP/2 without TLS, which gRPC needs. */

@@ -33,6 +33,7 @@ import {
   unreachableNodeNotes,
   unreachableNodeOf,
 } from "./why-host.ts";
+import { hasRouteLabels } from "../../../core/ingress/labels.ts";
 
 export type WhyReport = {
   kind: "service" | "task";
@@ -272,6 +273,9 @@ function closedPorts(activeTasks: readonly Task[]): Map<string, string[]> {
   for (const task of activeTasks.filter(isRunning)) {
     for (const { port, isOpen } of task.status.portsSeen ?? []) {
       if (isOpen || port === ANY_PORT) continue;
+      // The ports of HTTP routes get their own note.
+      const isPublished = task.ports?.some((one) => `${one.TargetPort}/${one.Protocol}` === port);
+      if (!isPublished && hasRouteLabels(task.serviceLabels)) continue;
       closed.set(port, [...(closed.get(port) ?? []), taskName(task)]);
     }
   }

@@ -12,6 +12,7 @@ import { confirm } from "./confirm.ts";
 import { INGRESS_PATH, readIngress } from "./ingress-list.ts";
 import { print, printJson } from "./print.ts";
 import { waitSecondsOf } from "./stack-wait.ts";
+import { OLD_WORKERS_MAX, RELOAD_GRACE_SECONDS_MAX } from "../../../core/objects/ingress.ts";
 
 export type EnableFlags = {
   acmeEmail?: string;
@@ -32,6 +33,7 @@ export type EnableFlags = {
   json?: boolean;
 };
 
+const PORT_MAX = 65_535;
 const POLL_MS = 300;
 /** A proxy that has just started can report a problem that ends by itself, so a failure must last this long. */
 const FAILED_AFTER_MS = 10_000;
@@ -79,10 +81,10 @@ export function ingressRequestOf(flags: EnableFlags): IngressRequest {
   const hasAcme = [Email, Directory, CA].some((value) => value !== undefined);
   return {
     Image: flags.image,
-    HTTPPort: integerOf("--http-port", flags.httpPort),
-    HTTPSPort: integerOf("--https-port", flags.httpsPort),
+    HTTPPort: integerOf("--http-port", flags.httpPort, PORT_MAX),
+    HTTPSPort: integerOf("--https-port", flags.httpsPort, PORT_MAX),
     ReloadGraceSeconds: graceSecondsOf(flags.reloadGrace),
-    MaxOldWorkers: integerOf("--max-old-workers", flags.maxOldWorkers),
+    MaxOldWorkers: integerOf("--max-old-workers", flags.maxOldWorkers, OLD_WORKERS_MAX),
     AccessLog: flags.accessLog,
     Constraints: constraint === false ? [] : constraint,
     ACME: flags.acme === false ? false : hasAcme ? { Email, Directory, CA } : undefined,
@@ -97,17 +99,22 @@ function invalid(flag: string, value: string, problem: string): ClusterError {
   );
 }
 
-function integerOf(flag: string, text: string | undefined): number | undefined {
+function integerOf(flag: string, text: string | undefined, max: number): number | undefined {
   if (text === undefined) return undefined;
-  if (/^[1-9]\d{0,8}$/.test(text)) return Number(text);
-  throw invalid(flag, text, "expected a positive whole number");
+  if (/^[1-9]\d*$/.test(text) && Number(text) <= max) return Number(text);
+  throw invalid(flag, text, `expected a whole number from 1 to ${max}`);
 }
 
 function graceSecondsOf(text: string | undefined): number | undefined {
   if (text === undefined) return undefined;
   const seconds = (parseGoDurationMs(text) ?? 0) / 1_000;
-  if (seconds >= 1 && Number.isInteger(seconds)) return seconds;
-  throw invalid("--reload-grace", text, "expected whole seconds or more, such as 30s, 10m or 1h");
+  if (seconds >= 1 && seconds <= RELOAD_GRACE_SECONDS_MAX && Number.isInteger(seconds))
+    return seconds;
+  throw invalid(
+    "--reload-grace",
+    text,
+    `expected a duration in whole seconds from 1s to ${RELOAD_GRACE_SECONDS_MAX / 3_600}h, such as 10m`,
+  );
 }
 
 function readCaFile(path: string): string {
