@@ -177,7 +177,7 @@ class ProxyReconciler {
     try {
       const worker = await this.#findWorker();
       const input = this.#valid;
-      if (!worker && this.#container.mark === undefined) return "done";
+      if (!worker && this.#container.mark === undefined && !this.#files.hasConfig()) return "done";
       if (!worker && this.#isAbandoned()) this.#files.remove();
       else if (input && (performance.now() >= this.#dueMs || !this.#files.hasConfig())) {
         this.#dueMs = Infinity;

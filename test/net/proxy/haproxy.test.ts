@@ -423,7 +423,7 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
   });
 
   test("a soft stop finishes requests, and a node without a container keeps no files", async () => {
-    await using proxy = await createProxy(root, 1_000);
+    await using proxy = await createProxy(root);
     const [task] = await proxy.startTasks(2);
     await proxy.route(proxy.service("web", ["a.test"], [2]));
     expect(readdirSync(proxy.dir)).toEqual(["run"]);
@@ -438,6 +438,9 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     task?.held[0]?.();
     expect(await held).toBe(2);
     await stopped;
+    // The mark is missing if a container was still starting when its files were last removed.
+    rmSync(join(proxy.dir, "run/started"));
+    await proxy.restartAgent(100);
     await waitFor("the removal", () => readdirSync(join(proxy.dir, "config")).length === 0);
   });
 });

@@ -57,11 +57,11 @@ type Call = { method?: string; headers?: Record<string, string>; agent?: Agent; 
 export type Proxy = Awaited<ReturnType<typeof createProxy>>;
 
 /** Creates a proxy that is not running yet. Use it with `await using`. */
-export async function createProxy(haproxyRoot: string, abandonedMs?: number) {
+export async function createProxy(haproxyRoot: string) {
   const dir = mkdtempSync(join(tmpdir(), "shoal-proxy-"));
   mkdirSync(join(dir, RUN_DIR));
   const problems: string[] = [];
-  const startController = () =>
+  const startController = (abandonedMs?: number) =>
     startProxyController({
       dir,
       onProblem: (message) => problems.push(message),
@@ -142,9 +142,9 @@ export async function createProxy(haproxyRoot: string, abandonedMs?: number) {
       child?.kill(signal);
       await child?.exited;
     },
-    restartAgent: async () => {
+    restartAgent: async (abandonedMs?: number) => {
       await proxy.controller.stop();
-      proxy.controller = startController();
+      proxy.controller = startController(abandonedMs);
       await proxy.configure({});
     },
     workerPid: async () => (await runtime.info())?.pid,
