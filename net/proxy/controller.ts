@@ -247,8 +247,7 @@ class ProxyReconciler {
     const state = await this.#runtime.state();
     const use = backendUseOf(worker, state);
     const assignment = assignBackends(routes, use);
-    if (this.#totals.isChangedBy(assignment.routes)) await this.#totals.sample(this.#runtime);
-    this.#totals.assign(assignment.routes);
+    await this.#totals.assign(this.#runtime, assignment.routes);
     if (!(await this.#certificates.sync(this.#runtime, state.certificates))) this.#retryIn(0);
 
     const failures: string[] = [];

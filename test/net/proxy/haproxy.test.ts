@@ -315,6 +315,9 @@ describe.each(["stable", "newest"] as const)("HAProxy of Debian's %s release", (
     expect(await held).toBe(2);
     expect(await webSocket.isAlive()).toBe(true);
     expect(await proxy.workerPid()).toBe(pid);
+    // The last route's backend has served other routes before.
+    const { routes } = await proxy.controller.metrics();
+    expect(routes.find(({ host }) => host === "h99.test")?.counters["2xx"]).toBe(1);
     webSocket.close();
     await proxy.route();
     await waitFor("the deletion of all withdrawn servers", async () =>
