@@ -174,7 +174,7 @@ describeLab("beside Docker Swarm's routing mesh", { hosts: 2 }, (lab) => {
     const ports = (await endpoint("swarm")).Ports.map(({ PublishedPort }) => PublishedPort);
     expect(ports).toHaveLength(2);
     const move = (verb: string) =>
-      lab().host(1).run(["shoal", "import", verb, "shop", "--yes", "--timeout", "5m"]);
+      lab().host(1).run(["shoal", "import", verb, "shop", "--yes", "--timeout", "300"]);
     await move("move");
     expect((await endpoint("shoal")).VirtualIPs).not.toBeEmpty();
     // The task keeps its environment, so it still responds with "swarm".
