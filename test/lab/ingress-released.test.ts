@@ -56,7 +56,7 @@ describeLab(
       );
       await waitForRoute(manager);
       expect(await lab.host(2).engine("ps", "-aq", "-f", "name=shoal-ingress")).toBe("");
-    }, 600_000);
+    });
 
     test("the worker serves the route once it is upgraded", async () => {
       await upgrade(lab.host(2));
