@@ -158,7 +158,8 @@ set \"firewall-backend\": \"iptables\" in /etc/docker/daemon.json and restart Do
 check_swarm() {
   if [ $beside_swarm = 0 ] && [ ! -e $state/node.json ]; then
     bad "Docker Engine with swarm mode off" "add --beside-swarm to run shoal next to Swarm, then move the stacks with \
-\"shoal import\" (shoal help migration). Do not leave Swarm first: that deletes its secrets, configs and service definitions"
+\"shoal import\" (shoal help migration). Do not leave Swarm first: that deletes its secrets, configs \
+and service definitions"
     return
   fi
   cluster_ports="2387/tcp 4799/udp"
