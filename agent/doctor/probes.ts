@@ -3,7 +3,7 @@
  * read-only and have timeouts.
  */
 import { existsSync } from "node:fs";
-import { readdir, readFile, readlink } from "node:fs/promises";
+import { readFile } from "node:fs/promises";
 import { connect } from "node:net";
 import dnsPacket from "dns-packet";
 import { ClusterError } from "../../core/errors.ts";
