@@ -60,6 +60,28 @@ const stubPlugin: Bun.BunPlugin = {
   },
 };
 
+/**
+ * Bundles acme-client with its own copy of its dependencies. It requires the CommonJS form of the ASN.1 packages. In a
+ * shared bundle, every manager would then load them whole, instead of only the parts that it uses.
+ */
+async function acmePlugin(): Promise<Bun.BunPlugin> {
+  // This cannot happen in `onLoad`, because a build that starts inside another build never finishes.
+  const { outputs } = await Bun.build({
+    entrypoints: [Bun.resolveSync("acme-client", ROOT)],
+    target: "node",
+    format: "cjs",
+    plugins: [stubPlugin],
+  });
+  const contents = (await outputs[0]?.text()) ?? "";
+  return {
+    name: "acme-client",
+    setup(build) {
+      const filter = /node_modules\/acme-client\/src\/index\.js$/;
+      build.onLoad({ filter }, () => ({ contents, loader: "js" }));
+    },
+  };
+}
+
 export type BuildOptions = {
   outfile: string;
   /** Defaults to the platform of this machine. */
@@ -109,7 +131,7 @@ async function compile(outfile: string, options: BuildOptions): Promise<void> {
       autoloadBunfig: false,
       ...crossCompile,
     },
-    plugins: [stubPlugin],
+    plugins: [stubPlugin, await acmePlugin()],
     minify: true,
     // Splitting stores code shared by threads and commands once, and loads dynamic imports only on demand.
     splitting: true,
