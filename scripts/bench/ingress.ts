@@ -2,7 +2,7 @@
  * Measures the HTTP ingress: throughput compared with a hand-configured HAProxy and with Traefik, the time until a
  * route is live, and the idle agent's memory while ingress is disabled. agent/manual/benchmarks.md has the method.
  */
-import { readFileSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
@@ -181,8 +181,14 @@ async function measureChanges(lab: Lab): Promise<BenchRow[]> {
 async function measureMemory(peerBinary: string): Promise<BenchRow[]> {
   const lab = await createLab({ hosts: 4 });
   try {
+    // The way in which a file entered the page cache changes its resident share by several megabytes.
+    const copies = [DEFAULT_BINARY, peerBinary].map((binary, index) => {
+      const copy = join(lab.dir, `binary-${index}`);
+      copyFileSync(binary, copy);
+      return copy;
+    });
     await Promise.all(
-      [DEFAULT_BINARY, peerBinary].map((binary, index) =>
+      copies.map((binary, index) =>
         makeCluster({ binary, manager: lab.host(2 * index + 1), worker: lab.host(2 * index + 2) }),
       ),
     );

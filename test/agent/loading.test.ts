@@ -45,6 +45,11 @@ test("an agent starts without loading manager-only and on-demand modules", async
   expect(rare.filter((path) => loaded.has(path))).toEqual([]);
 });
 
+test("the API's routes load no ingress or certificate code until it is used", async () => {
+  const loaded = [...(await loadedWith("agent/api/routes/all.ts"))];
+  expect(loaded.filter((path) => /^agent\/(?:ingress|certificates)\//.test(path))).toEqual([]);
+});
+
 test("the mesh thread starts without the proxy's controller", async () => {
   const loaded = [...(await loadedWith("agent/mesh-worker.ts"))];
   expect(loaded.filter((path) => path.startsWith("net/proxy/"))).toEqual(["net/proxy/layout.ts"]);

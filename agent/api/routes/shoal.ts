@@ -20,7 +20,7 @@ import { isVisibleNetwork } from "../authz/stack-scope.ts";
 import { listenerNotes, meshPortsOf } from "./why-network.ts";
 import { json, schemaRef } from "./openapi.ts";
 import { route } from "./route.ts";
-import { explainIngress } from "./ingress.ts";
+import { proxyServiceOf } from "../../../core/ingress/proxy-service.ts";
 
 /** How long `shoal why` waits for nodes to report port conflicts. They usually respond within a second. */
 const LISTENERS_WAIT_MS = 4_000;
@@ -256,7 +256,7 @@ export const SHOAL_ROUTES = [
     },
     handler: async (c, { deps }) => {
       const ref = c.req.param("ref");
-      const { report, published } = await deps.read((view) => {
+      const { report, published, usesIngress } = await deps.read((view) => {
         const explanation = whyReport(view, ref, deps.nowMs());
         // Redact the names of other stacks' objects. Scheduler messages name the tasks that occupy a node's ports and
         // resources, and those tasks may belong to any stack.
@@ -267,9 +267,17 @@ export const SHOAL_ROUTES = [
           reason.text = redact(reason.text, hiddenNames);
         }
         const service = explanation.kind === "service" ? view.service(explanation.id) : undefined;
-        return { report: explanation, published: service ? meshPortsOf(service) : [] };
+        return {
+          report: explanation,
+          published: service ? meshPortsOf(service) : [],
+          usesIngress:
+            service?.routing !== undefined || proxyServiceOf(view)?.id === explanation.id,
+        };
       });
-      await explainIngress(deps, report);
+      if (usesIngress) {
+        const { ingressNotes } = await import("./ingress-handlers.ts");
+        report.notes.push(...(await ingressNotes(deps, report.id)));
+      }
       if (published.length > 0) {
         const timeout = Bun.sleep(LISTENERS_WAIT_MS).then(() => undefined);
         // If the network check fails or times out, return the report without port conflicts.
