@@ -35,9 +35,12 @@ test("the package contains only the product's files", () => {
   expect(files).toContain("agent/main.ts");
   const strangers = files.filter(
     (path) =>
-      !/^(?:agent|core|net)\/.*\.tsx?$|^agent\/manual\/[a-z-]+\.md$|^agent\/client\/console\/page\//.test(
+      !/^(?:agent|core|net)\/.*\.tsx?$|^agent\/manual\/[a-z-]+\.md$|^agent\/client\/console\/page\/|^agent\/client\/provision\/\w+\.sh$/.test(
         path,
-      ) && !["agent/shoal.sh", "package.json", "README.md", "LICENSE"].includes(path),
+      ) &&
+      !["agent/shoal.sh", "scripts/install.sh", "package.json", "README.md", "LICENSE"].includes(
+        path,
+      ),
   );
   expect(strangers).toEqual([]);
 });

@@ -142,6 +142,7 @@ describe("verdictsOn()", () => {
       "constraint",
       "platform",
       "version",
+      "ingress",
       "host-port",
       "max-replicas",
       "volume",
