@@ -25,6 +25,7 @@ import { startTlsApi } from "./tls-fixture.ts";
 import { tagValue } from "../../../agent/backups/snapshot-tags.ts";
 import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
+import { BUILD_LABEL } from "../../../agent/builds/cache.ts";
 
 export const STACK = "com.docker.stack.namespace";
 /** Prefixes of the objects' names. `loner` is not a stack. */
@@ -102,7 +103,9 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
     unix: ports.engineSocket,
     fetch: (request) => {
       const path = new URL(request.url).pathname.replace(/^\/v[\d.]+/, "");
-      if (path !== "/version") effects.push(`${request.method} ${path}`);
+      // An admitted build sweeps the build cache after it has responded, and so during the next request.
+      const isSweep = request.url.includes(BUILD_LABEL);
+      if (path !== "/version" && !isSweep) effects.push(`${request.method} ${path}`);
       return engineResponse(cluster, path);
     },
   });
