@@ -3,7 +3,7 @@ import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../api/routes/stack-responses.ts";
 import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
-import { openLog } from "../console/log-lines.ts";
+import { openLog } from "../console/server/log-lines.ts";
 
 const LOG_LINES = 20;
 const LOG_LINE_LENGTH_MAX = 500;

@@ -2,10 +2,10 @@
 import { emitKeypressEvents } from "node:readline";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeUsage } from "../../../net/rpc/methods.ts";
-import { act } from "../console/actions.ts";
+import { act } from "../console/server/act.ts";
 import type { ClusterApi } from "../api-client.ts";
 import { emptyClusterState, snapshotOfState, applyUpdate } from "../console/cluster-state.ts";
-import { openLog } from "../console/log-lines.ts";
+import { openLog } from "../console/server/log-lines.ts";
 import { openShell } from "../console/shell.ts";
 import {
   type Effect,

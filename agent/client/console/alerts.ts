@@ -3,7 +3,7 @@ import { STATUS_TEXTS } from "../../../core/frozen.ts";
 import { outageRemedy } from "../../../core/objects/engine-outage.ts";
 import { majority } from "../../../core/raft/quorum.ts";
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
-import type { ClusterState } from "./messages.ts";
+import type { ClusterState } from "./messages/cluster.ts";
 import { type Severity, unreachableHosts, STARTING_MS } from "./severity.ts";
 
 export type Alert = {

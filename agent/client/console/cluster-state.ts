@@ -1,6 +1,7 @@
 /** The copy of the cluster state that the browser or `shoal top` displays, and the pure functions that update it. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
-import type { ClusterState, Update } from "./messages.ts";
+import type { ClusterState, Update } from "./messages/cluster.ts";
+import type { HealthReport } from "../../health/alert.ts";
 import type { ClusterSnapshot } from "./alerts.ts";
 import { unreachableHosts } from "./severity.ts";
 
@@ -9,6 +10,7 @@ export type ClusterCopyState = {
   services: Map<string, OverviewService>;
   tasks: Map<string, OverviewTask>;
   cluster: ClusterState | undefined;
+  health: HealthReport | undefined;
   /** Why the displayed state may be stale. Empty if it is current. */
   failure: string;
 };
@@ -19,6 +21,7 @@ export function emptyClusterState(): ClusterCopyState {
     services: new Map(),
     tasks: new Map(),
     cluster: undefined,
+    health: undefined,
     failure: "",
   };
 }
@@ -28,6 +31,7 @@ export function applyUpdate(state: ClusterCopyState, update: Update): void {
   applyChanges(state.services, update.services);
   applyChanges(state.tasks, update.tasks);
   if (update.cluster) state.cluster = update.cluster;
+  if (update.health) state.health = update.health;
   if (update.failure !== undefined) state.failure = update.failure;
 }
 

@@ -6,16 +6,14 @@ import type { WSEvents } from "hono/ws";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { renderProblem } from "../../specs/request/problem.ts";
 import type { Access } from "../../specs/access.ts";
-import { act, parseAction, parseStackForm } from "./actions.ts";
+import { act, AREAS } from "./server/act.ts";
 import { loadAssets } from "./bundle.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { ConsoleDocument } from "./document.tsx";
 import { createGuard } from "./guard.ts";
-import { openLog } from "./log-lines.ts";
-import type { NodeUsage } from "../../../net/rpc/methods.ts";
-import type { Update, ClusterUsage } from "./messages.ts";
+import { logRoutes } from "./server/logs.ts";
+import type { Update } from "./messages/cluster.ts";
 import { openShell, type Shell } from "./shell.ts";
-import { deployPlanOf, fileOf, planOf, revisionsOf } from "./stacks.ts";
 import { createWatch } from "./watch.ts";
 
 /** Maximum number of browser tabs that receive live updates. */
@@ -24,7 +22,6 @@ const FOLLOWERS_MAX = 64;
 const UPDATES_WAITING_MAX = 100;
 /** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
-const TAIL_MAX = 5_000;
 
 export type ConsoleOptions = {
   api: ClusterApi;
@@ -64,6 +61,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
     onError: (c) => c.json({ message: `The request is larger than ${BODY_BYTES_MAX} bytes` }, 413),
   });
   const pages = new Hono();
+  pages.post("*", limit);
   pages.get("/", async (c) => {
     const access = isReadOnly ? "look" : await accessOf(api);
     return c.html(ConsoleDocument({ title: "shoal", access, styleNonce: guard.styleNonce }));
@@ -78,53 +76,11 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
     followerCount++;
     return eventStream(c, watch.follow, () => void followerCount--);
   });
-  pages.get("/why/:ref", async (c) =>
-    c.json((await api.json(`/shoal/v1/why/${encodeURIComponent(c.req.param("ref"))}`)) as object),
-  );
-  pages.get("/net/use", async (c) => c.json((await api.json("/shoal/v1/net/use")) as object));
-  pages.get("/net/doctor", async (c) => c.json((await api.json("/shoal/v1/net/doctor")) as object));
-  pages.get("/managers", async (c) => c.json((await api.json("/shoal/v1/managers")) as object));
-  pages.get("/use", async (c) => {
-    const nodes = (await api.json("/shoal/v1/use")) as NodeUsage[];
-    // Drop the per-task usage: the hosts page does not need it, and there may be 10,000 tasks.
-    return c.json({ nodes: nodes.map((node) => ({ ...node, tasks: [] })) } satisfies ClusterUsage);
-  });
-  pages.get("/use/services/:id", async (c) => {
-    const id = encodeURIComponent(c.req.param("id"));
-    const nodes = (await api.json(`/shoal/v1/use?service=${id}`)) as NodeUsage[];
-    return c.json({ tasks: nodes.flatMap(({ tasks }) => tasks) });
-  });
-  pages.get("/use/:kind{nodes|tasks}/:id", async (c) => {
-    const { kind, id } = c.req.param();
-    return c.json((await api.json(`/shoal/v1/${kind}/${encodeURIComponent(id)}/use`)) as object);
-  });
-  pages.get("/stacks/:name", async (c) => c.json(await revisionsOf(api, c.req.param("name"))));
-  pages.get("/stacks/:name/plan/:revision{[0-9]+}", async (c) => {
-    const { name, revision } = c.req.param();
-    return c.json(await planOf(api, name, Number(revision)));
-  });
-  pages.get("/stacks/:name/file", async (c) => c.json(await fileOf(api, c.req.param("name"))));
-  pages.post("/stacks/:name/plan", limit, async (c) => {
-    const form = parseStackForm(await c.req.json().catch(() => undefined));
-    return c.json(await deployPlanOf(api, c.req.param("name"), form));
-  });
-  pages.get("/journal", async (c) => {
-    const query = new URLSearchParams({
-      about: c.req.query("about") ?? "",
-      since: c.req.query("since") ?? "",
-      until: c.req.query("until") ?? "",
-    });
-    return c.json({ entries: await api.json(`/shoal/v1/journal?${query.toString()}`) });
-  });
-  pages.get("/past/:time", async (c) => {
-    const time = encodeURIComponent(c.req.param("time"));
-    return c.json((await api.json(`/shoal/v1/journal/at/${time}`)) as object);
-  });
-  pages.get("/logs/:kind{services|tasks}/:id", (c) => sendLog(c, api));
-  pages.post("/do", limit, async (c) => {
+  for (const area of AREAS) area.routes(pages, api);
+  logRoutes(pages, api);
+  pages.post("/do", async (c) => {
     requireWritable();
-    await act(api, parseAction(await c.req.json().catch(() => undefined)));
-    return c.json({});
+    return c.json(await act(api, await c.req.json().catch(() => undefined)));
   });
   pages.get(
     "/shell/:container",
@@ -217,25 +173,6 @@ function eventStream(
     { highWaterMark: UPDATES_WAITING_MAX },
   );
   return c.body(body, 200, { "Content-Type": "text/event-stream" });
-}
-
-/** Streams a log as newline-delimited JSON. Each JSON value is an array of log lines. */
-async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
-  const { kind = "", id = "" } = c.req.param();
-  const tail = Math.min(Number(c.req.query("tail")) || 200, TAIL_MAX);
-  const follow = c.req.query("follow") === "1";
-  const abort = new AbortController();
-  const lines = await openLog(api, { kind, id, tail, follow }, abort.signal);
-  const encoder = new TextEncoder();
-  const body = new ReadableStream<Uint8Array>({
-    pull: async (controller) => {
-      const next = await lines.next().catch(() => undefined);
-      if (next?.value) controller.enqueue(encoder.encode(`${JSON.stringify(next.value)}\n`));
-      else controller.close();
-    },
-    cancel: () => abort.abort(),
-  });
-  return c.body(body, 200, { "Content-Type": "application/x-ndjson" });
 }
 
 /**

@@ -5,7 +5,7 @@ import { plainLine } from "../../host/plain-text.ts";
 import { summaryOf } from "./cluster-state.ts";
 import type { NodeUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
 import type { OverviewNode } from "../../specs/overview.ts";
-import type { Action } from "./messages.ts";
+import type { Action } from "./messages/action.ts";
 import { alertsOf, type ClusterSnapshot } from "./alerts.ts";
 import { nodeSeverity, serviceSeverity, type Severity, stateOf, taskSeverity } from "./severity.ts";
 import { percentText, rateText, sharesOf, sumOf, type UsageIndex } from "./usage.ts";

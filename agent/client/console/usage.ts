@@ -1,7 +1,7 @@
 /** Pure functions that index and format resource usage for the web console and `shoal top`. */
 import { sizeText } from "../../../core/size-text.ts";
 import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
-import type { ClusterState } from "./messages.ts";
+import type { ClusterState } from "./messages/cluster.ts";
 
 export type UsageIndex = {
   nodes: ReadonlyMap<string, NodeUsage>;

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import type { NodeUsage } from "../../../net/rpc/methods.ts";
-import type { ClusterState, Parts, Update } from "./messages.ts";
+import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
 import { fullHosts } from "./usage.ts";
 
 const PERIOD_MS = 1_000;

@@ -1,21 +1,21 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The console's entry point in the browser: routing, navigation and keyboard shortcuts. */
 import { render, useLayoutEffect, useState } from "hono/jsx/dom";
-import { DeployPage } from "./deploy.tsx";
-import { EventsPage } from "./events.tsx";
-import { HostPage } from "./host.tsx";
-import { HostsPage } from "./hosts.tsx";
-import { currentAlerts, AlertsPage } from "./alerts.tsx";
-import { ManagersPage } from "./managers.tsx";
-import { NetworkPage } from "./network.tsx";
-import { HistoryPage } from "./history.tsx";
-import { accessText } from "./parts.tsx";
-import { ServicePage } from "./service.tsx";
-import { ServicesPage } from "./services.tsx";
-import { StackPage } from "./stack.tsx";
-import { TaskPage } from "./tasks.tsx";
-import { followCluster, store, travelTo } from "./store.ts";
-import { Timeline } from "./timeline.tsx";
+import { DeployPage } from "./pages/deploy.tsx";
+import { EventsPage } from "./pages/events.tsx";
+import { HostPage } from "./pages/node.tsx";
+import { HostsPage } from "./pages/nodes.tsx";
+import { currentAlerts, AlertsPage } from "./pages/alerts.tsx";
+import { ManagersPage } from "./pages/managers.tsx";
+import { NetworkPage } from "./pages/network.tsx";
+import { HistoryPage } from "./pages/history.tsx";
+import { accessText } from "./ui/parts.tsx";
+import { ServicePage } from "./pages/service.tsx";
+import { ServicesPage } from "./pages/services.tsx";
+import { StackPage } from "./pages/stack.tsx";
+import { TaskPage } from "./pages/tasks.tsx";
+import { followCluster, store, travelTo } from "./ui/store.ts";
+import { Timeline } from "./pages/timeline.tsx";
 
 const PAGES = [
   { at: "", name: "Alerts" },

@@ -8,7 +8,7 @@ import { makeApiCertificates } from "../../../../agent/client/cli/api-certs.ts";
 import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
 import { loadAssets } from "../../../../agent/client/console/bundle.ts";
-import type { Update } from "../../../../agent/client/console/messages.ts";
+import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
 import { type Console, startConsole } from "../../../../agent/client/console/serve.ts";
 import { startFakeExec } from "./fake-exec.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";

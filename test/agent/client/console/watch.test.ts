@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import type { ClusterApi } from "../../../../agent/client/api-client.ts";
-import type { Update } from "../../../../agent/client/console/messages.ts";
+import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
 import { createWatch } from "../../../../agent/client/console/watch.ts";
 
 test("a learner does not count towards quorum", async () => {

@@ -1,0 +1,36 @@
+/** Messages between the console's server and the browser. Types only, because browser code imports this file. */
+import type {
+  Overview,
+  OverviewNode,
+  OverviewService,
+  OverviewTask,
+} from "../../../specs/overview.ts";
+import type { HealthReport } from "../../../health/alert.ts";
+
+/** One manager's Raft status, as reported by the manager that the console is connected to. */
+export type ManagerState = { nodeId: string; isLeader: boolean; isReachable: boolean };
+export type ClusterState = {
+  managers: ManagerState[];
+  /** Version of the manager that the console is connected to. */
+  version: string;
+  /**
+   * Problems of the manager that the console is connected to, such as no leader, a full disk or expiring certificates.
+   */
+  troubles: string[];
+  /** Hosts whose disk or memory is nearly full. `share` is the used fraction, from 0 to 1. */
+  full?: { nodeId: string; what: "disk" | "memory"; share: number }[];
+};
+
+/** Changed objects by ID; null means removed. */
+type Changes<T> = Record<string, T | null>;
+/** The changes to the cluster state since the previous update. The first update contains the full state. */
+export type Update = {
+  nodes?: Changes<OverviewNode>;
+  services?: Changes<OverviewService>;
+  tasks?: Changes<OverviewTask>;
+  cluster?: ClusterState;
+  health?: HealthReport;
+  /** Why the cluster is unreachable. Empty once it is reachable again. */
+  failure?: string;
+};
+export type Parts = Omit<Overview, "index">;
