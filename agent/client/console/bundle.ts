@@ -6,7 +6,7 @@ import { basename, extname, join } from "node:path";
 
 declare const SHOAL_PAGE: Record<string, string> | undefined;
 
-const ENTRIES = ["main.tsx", "terminal.ts", "style.css"];
+const ENTRIES = ["main.tsx", "terminal.ts", "plot.ts", "style.css"];
 /** Files that are served without bundling. */
 const FILES = ["icon.svg"];
 const TYPES: Record<string, string> = {

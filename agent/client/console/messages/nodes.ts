@@ -9,7 +9,33 @@ import type {
 
 export type NodeAction =
   | { do: "availability"; node: string; to: "active" | "pause" | "drain" }
-  | { do: "role"; node: string; to: "manager" | "worker" };
+  | { do: "role"; node: string; to: "manager" | "worker" }
+  /** `before` holds the labels that the user edited. The action fails if the node's labels differ from them. */
+  | { do: "node-labels"; node: string; before: Labels; labels: Labels }
+  | { do: "remove-node"; node: string; force: boolean };
+
+type Labels = Record<string, string>;
+
+/** The details of a node that the overview lacks. */
+export type NodeDetails = {
+  /** The node's status message. During a drain, it names the task that is waiting. */
+  message: string;
+  platform: string;
+  joinedAtMs: number;
+  engineLabels: Labels;
+};
+
+/** The managers' prediction of what happens to a node's tasks and data if the node is drained or removed. */
+export type NodeImpact = {
+  /** One sentence for each task that no other node can run. */
+  stranded: string[];
+  /** The services that have the label `shoal.max-unavailable`, for which a drain may wait. */
+  limitedServiceIds: string[];
+  /** The volumes and host directories on the node that no running replica would take along in a retirement. */
+  otherData: string[];
+  /** Why `stranded` and `otherData` are unknown. */
+  problem?: string;
+};
 
 /** Response of GET /shoal/v1/managers. */
 export type ManagersResponse = {

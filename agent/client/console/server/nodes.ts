@@ -1,19 +1,77 @@
 /** The server's part of the node, manager and event pages. */
 import { z } from "zod";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
+import { MAX_UNAVAILABLE_LABEL } from "../../../../core/objects/max-unavailable.ts";
+import type { RetireResponse } from "../../../api/routes/maintenance.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { ClusterApi } from "../../api-client.ts";
-import type { ClusterUsage, NodeAction } from "../messages/nodes.ts";
+import type { ClusterUsage, NodeAction, NodeDetails, NodeImpact } from "../messages/nodes.ts";
 import { action, type Area, nameField, updateSpec } from "./area.ts";
 
-type NodeSpec = { Availability: string; Role: string };
+type Labels = Record<string, string>;
+type NodeSpec = { Availability: string; Role: string; Labels?: Labels | null };
+type DockerNode = {
+  CreatedAt: string;
+  Status: { Message?: string };
+  Description?: { Platform?: { OS?: string; Architecture?: string }; Engine?: { Labels?: Labels } };
+};
+
+const labelsField = z.record(z.string().min(1), z.string());
+
+function nodePath(id: string): string {
+  return `/nodes/${encodeURIComponent(id)}`;
+}
 
 function updateNode(api: ClusterApi, id: string, change: (spec: NodeSpec) => void) {
-  return updateSpec(api, `/nodes/${encodeURIComponent(id)}`, change);
+  return updateSpec(api, nodePath(id), change);
+}
+
+async function detailsOf(api: ClusterApi, id: string): Promise<NodeDetails> {
+  const { CreatedAt, Status, Description } = (await api.json(nodePath(id))) as DockerNode;
+  const { OS, Architecture } = Description?.Platform ?? {};
+  return {
+    message: Status.Message ?? "",
+    platform: [OS, Architecture].filter(Boolean).join("/"),
+    joinedAtMs: Date.parse(CreatedAt),
+    engineLabels: Description?.Engine?.Labels ?? {},
+  };
+}
+
+/** Uses a dry run of `shoal node retire`, which asks the scheduler where each of the node's tasks could go. */
+async function impactOf(api: ClusterApi, id: string): Promise<NodeImpact> {
+  const filters = encodeURIComponent(JSON.stringify({ label: [MAX_UNAVAILABLE_LABEL] }));
+  const limited = (await api.json(`/services?filters=${filters}`)) as { ID: string }[];
+  const limitedServiceIds = limited.map(({ ID }) => ID);
+  try {
+    const { Warnings, LeftBehind } = (await api.json(`/shoal/v1${nodePath(id)}/retire`, {
+      method: "POST",
+      body: { DryRun: true },
+    })) as RetireResponse;
+    // The other warnings are about the steps of a retirement that a drain does not have.
+    const stranded = Warnings.filter((text) => text.includes(" will not run on another node: "));
+    return { stranded, limitedServiceIds, otherData: LeftBehind };
+  } catch (error) {
+    // Managers below feature level 3 cannot plan a retirement, but they can drain and remove a node.
+    return { stranded: [], limitedServiceIds, otherData: [], problem: reasonOf(error) };
+  }
+}
+
+/** The update carries the version that was read, so the cluster rejects a change that lands after this check. */
+function replaceLabels(spec: NodeSpec, before: Labels, labels: Labels): void {
+  if (!Bun.deepEquals(spec.Labels ?? {}, before)) {
+    throw new ClusterError(
+      "failed-precondition",
+      "The labels were not saved, because someone else changed them while you were editing. Load the current labels and repeat your change.",
+    );
+  }
+  spec.Labels = labels;
 }
 
 export const NODES: Area<NodeAction> = {
   routes: (pages, api) => {
     pages.get("/managers", async (c) => c.json((await api.json("/shoal/v1/managers")) as object));
+    pages.get("/nodes/:id", async (c) => c.json(await detailsOf(api, c.req.param("id"))));
+    pages.get("/nodes/:id/impact", async (c) => c.json(await impactOf(api, c.req.param("id"))));
     pages.get("/use", async (c) => {
       const nodes = (await api.json("/shoal/v1/use")) as NodeUsage[];
       // Drop the per-task usage: the nodes page does not need it, and there may be 10,000 tasks.
@@ -46,5 +104,13 @@ export const NODES: Area<NodeAction> = {
     role: action({ node: nameField, to: z.enum(["manager", "worker"]) }, (api, { node, to }) =>
       updateNode(api, node, (spec) => void (spec.Role = to)),
     ),
+    "node-labels": action(
+      { node: nameField, before: z.record(z.string(), z.string()), labels: labelsField },
+      (api, { node, before, labels }) =>
+        updateNode(api, node, (spec) => replaceLabels(spec, before, labels)),
+    ),
+    "remove-node": action({ node: nameField, force: z.boolean() }, async (api, { node, force }) => {
+      await api.json(`${nodePath(node)}?force=${force}`, { method: "DELETE" });
+    }),
   },
 };

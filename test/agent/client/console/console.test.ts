@@ -170,7 +170,13 @@ describe("a page", () => {
   test("loads small bundles", async () => {
     const assets = await loadAssets();
     const bytes = [...assets.values()].reduce((sum, { gzip }) => sum + gzip.length, 0);
-    expect([...assets.keys()].sort()).toEqual(["icon.svg", "main.js", "style.css", "terminal.js"]);
+    expect([...assets.keys()].sort()).toEqual([
+      "icon.svg",
+      "main.js",
+      "plot.js",
+      "style.css",
+      "terminal.js",
+    ]);
     expect(bytes).toBeLessThan(300_000);
   });
 });
