@@ -6,7 +6,8 @@ import { basename, extname, join } from "node:path";
 
 declare const SHOAL_PAGE: Record<string, string> | undefined;
 
-const ENTRIES = ["main.tsx", "terminal.ts", "plot.ts", "style.css"];
+/** Besides these, every file in page/lazy/ is a bundle, which the browser loads on first use. */
+const ENTRIES = ["main.tsx", "style.css"];
 /** Files that are served without bundling. */
 const FILES = ["icon.svg"];
 const TYPES: Record<string, string> = {
@@ -35,7 +36,9 @@ export async function loadAssets(): Promise<Map<string, Asset>> {
 export async function bundlePage(): Promise<Record<string, string>> {
   const root = join(import.meta.dir, "page");
   const result = await Bun.build({
-    entrypoints: ENTRIES.map((name) => join(root, name)),
+    entrypoints: [...ENTRIES, ...new Bun.Glob("lazy/*.ts").scanSync(root)].map((name) =>
+      join(root, name),
+    ),
     target: "browser",
     minify: true,
     throw: false,

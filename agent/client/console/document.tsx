@@ -1,30 +1,27 @@
 /** @jsxImportSource hono/jsx */
-import type { Access } from "../../specs/access.ts";
+import type { Session } from "./messages/cluster.ts";
 
 /** The console's only HTML document. page/main.tsx renders its content. */
-export function ConsoleDocument({
-  title,
-  access,
-  styleNonce,
-}: {
-  title: string;
-  access: Access;
-  styleNonce: string;
-}) {
+export function ConsoleDocument({ session, styleNonce }: { session: Session; styleNonce: string }) {
   return (
-    <html lang="en" data-access={access} data-style-nonce={styleNonce}>
+    <html
+      lang="en"
+      spellcheck={false}
+      data-session={JSON.stringify(session)}
+      data-style-nonce={styleNonce}
+    >
       <head>
         <meta charset="utf-8" />
         <meta name="viewport" content="width=device-width, initial-scale=1" />
         <meta name="color-scheme" content="light dark" />
-        <title>{title}</title>
+        <title>shoal</title>
         <link rel="icon" href="icon.svg" />
         <link rel="stylesheet" href="style.css" />
         <script type="module" src="main.js" />
       </head>
       <body>
         <div id="console">
-          <p class="quiet">Loading…</p>
+          <div class="loading">Loading…</div>
         </div>
         <noscript>
           The console requires JavaScript. On the command line, use "shoal why" and "docker service

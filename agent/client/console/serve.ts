@@ -5,14 +5,14 @@ import { upgradeWebSocket, websocket } from "hono/bun";
 import type { WSEvents } from "hono/ws";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { renderProblem } from "../../specs/request/problem.ts";
-import type { Access } from "../../specs/access.ts";
 import { act, AREAS } from "./server/act.ts";
 import { loadAssets } from "./bundle.ts";
-import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
+import type { ClusterApi } from "../api-client.ts";
 import { ConsoleDocument } from "./document.tsx";
 import { createGuard } from "./guard.ts";
 import { logRoutes } from "./server/logs.ts";
 import type { Update } from "./messages/cluster.ts";
+import { createSessionReader } from "./session.ts";
 import { openShell, type Shell } from "./shell.ts";
 import { createWatch } from "./watch.ts";
 
@@ -28,6 +28,8 @@ export type ConsoleOptions = {
   /** The port to listen on. 0 selects a free port. */
   port: number;
   isReadOnly: boolean;
+  /** The cluster's name in the navigation. The default is the hostname of the connected manager. */
+  name?: string | undefined;
 };
 export type Console = {
   readonly port: number;
@@ -45,6 +47,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const assets = await loadAssets();
   const guard = createGuard();
   const watch = createWatch(api);
+  const readSession = createSessionReader(options);
   let port = options.port;
   let followerCount = 0;
 
@@ -63,8 +66,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const pages = new Hono();
   pages.post("*", limit);
   pages.get("/", async (c) => {
-    const access = isReadOnly ? "look" : await accessOf(api);
-    return c.html(ConsoleDocument({ title: "shoal", access, styleNonce: guard.styleNonce }));
+    const session = await readSession();
+    return c.html(ConsoleDocument({ session, styleNonce: guard.styleNonce }));
   });
   pages.get("/events", (c) => {
     if (followerCount >= FOLLOWERS_MAX) {
@@ -107,18 +110,6 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const server = listen(options.port, app);
   port = server.port ?? options.port;
   return { port, link: () => guard.link(port), stop: () => server.stop(true) };
-}
-
-/** Returns the role of the console's user, so that the page can hide buttons that would be denied. */
-async function accessOf(api: ClusterApi): Promise<Access> {
-  const response = await api.call("/shoal/v1/access");
-  const text = await textOf(response);
-  // Older agents lack this route and have only two roles. The HTTP status reveals the role: a viewer (`look`) gets 403,
-  // and an admin (`all`) gets 404.
-  if (response.status === 403) return "look";
-  if (response.status === 404) return "all";
-  if (!response.ok) throw new ClusterError("docker", messageOf(text));
-  return (JSON.parse(text) as { access: Access }).access;
 }
 
 function listen(port: number, app: Hono) {

@@ -5,7 +5,11 @@ import type {
   OverviewService,
   OverviewTask,
 } from "../../../specs/overview.ts";
+import type { Caller } from "../../../specs/access.ts";
 import type { HealthReport } from "../../../health/alert.ts";
+
+/** Identifies the cluster and the user. The server puts it into the HTML document. */
+export type Session = Caller & { cluster: string; endpoint: string; isReadOnly: boolean };
 
 /** One manager's Raft status, as reported by the manager that the console is connected to. */
 export type ManagerState = { nodeId: string; isLeader: boolean; isReachable: boolean };

@@ -1,4 +1,4 @@
-/** An area is the server's part of a group of pages: the routes that they read, and the actions behind their buttons. */
+/** An area serves a group of pages: the routes that they read, and the actions behind their buttons. */
 import type { Hono } from "hono";
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";

@@ -1,4 +1,5 @@
 /** Starts Debian's Chromium from PATH for the console tests. */
+import axe from "axe-core";
 import { type Browser, type BrowserContextOptions, chromium, type Page } from "playwright-core";
 
 /** Returns the reason why no browser can be started, or undefined. */
@@ -39,4 +40,36 @@ export async function openPage(
   await page.goto(link);
   await page.waitForSelector("h1");
   return { page, problems };
+}
+
+/** Opens the page at `address`, such as `service/ID/logs`, and waits until nothing on it is loading. */
+export async function visit(page: Page, address: string): Promise<void> {
+  await page.evaluate(`new Promise((resolve) => {
+    location.hash = ${JSON.stringify(address)};
+    requestAnimationFrame(() => requestAnimationFrame(resolve));
+  })`);
+  await page.locator("main .loading").first().waitFor({ state: "detached" });
+}
+
+/** Runs axe-core on the page, and returns its serious and critical violations. */
+export async function accessibilityViolations(page: Page): Promise<string[]> {
+  // The debugger evaluates the script, because the Content-Security-Policy rejects a script element.
+  await page.evaluate(`window.axe || (() => { ${axe.source} })(); 0`);
+  const { violations } = await page.evaluate<axe.AxeResults>(
+    `axe.run({ resultTypes: ["violations"], preload: false })`,
+  );
+  return violations
+    .filter(({ impact }) => impact === "serious" || impact === "critical")
+    .map(
+      ({ id, nodes }) =>
+        `${id}: ${nodes
+          .slice(0, 3)
+          .map(({ html }) => html.slice(0, 200))
+          .join(" | ")}`,
+    );
+}
+
+/** Returns true if the page is wider than the window. */
+export function overflows(page: Page): Promise<boolean> {
+  return page.evaluate("document.documentElement.scrollWidth > innerWidth");
 }

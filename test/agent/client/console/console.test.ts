@@ -169,15 +169,9 @@ describe("a page", () => {
 
   test("loads small bundles", async () => {
     const assets = await loadAssets();
-    const bytes = [...assets.values()].reduce((sum, { gzip }) => sum + gzip.length, 0);
-    expect([...assets.keys()].sort()).toEqual([
-      "icon.svg",
-      "main.js",
-      "plot.js",
-      "style.css",
-      "terminal.js",
-    ]);
-    expect(bytes).toBeLessThan(300_000);
+    const sizeOf = (name: string) => assets.get(name)?.gzip.length ?? Number.POSITIVE_INFINITY;
+    expect(sizeOf("main.js") + sizeOf("style.css")).toBeLessThan(100_000);
+    expect([...assets.keys()].reduce((sum, name) => sum + sizeOf(name), 0)).toBeLessThan(400_000);
   });
 });
 
@@ -218,7 +212,7 @@ test("over TLS, the console uses the Docker client certificate and streams in bo
     isReadOnly: false,
   });
   const entry = await enter(limited);
-  expect(await (await get(entry)).text()).toContain('data-access="run"');
+  expect(await (await get(entry)).text()).toContain("&quot;access&quot;:&quot;run&quot;");
   const { origin } = new URL(entry.base);
   const act = async (body: unknown) => (await post(entry, body, { origin })).text();
   expect(await act({ do: "restart", service: "web" })).toBe("{}");

@@ -2,29 +2,14 @@
 /** Components and hooks shared by all pages. */
 import { type Child, useLayoutEffect, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
-import {
-  type Access,
-  ROLE_DESCRIPTIONS,
-  ACCESSES,
-  isAtLeast,
-  roleName,
-} from "../../../../specs/access.ts";
+import type { Access } from "../../../../specs/access.ts";
+import { may } from "./session.ts";
 import type { Action } from "../../messages/action.ts";
 import type { Severity } from "../../severity.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { ask } from "./store.ts";
 
-const access =
-  ACCESSES.find((level) => level === document.documentElement.dataset["access"]) ?? "look";
-
-/** A note that tells the user their role, which explains why some buttons are hidden. Empty for an admin. */
-export const accessText =
-  access === "all" ? "" : `Your role is ${roleName(access)}: you can ${ROLE_DESCRIPTIONS[access]}.`;
-
-/** Returns true if the user has at least the `needed` role. This only hides controls; the cluster enforces the role. */
-export function may(needed: Access): boolean {
-  return isAtLeast(access, needed);
-}
+export { may };
 
 const REQUIRED_ROLES: Partial<Record<Action["do"], Access>> = {
   scale: "run",

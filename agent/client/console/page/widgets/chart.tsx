@@ -3,7 +3,7 @@
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { type ChartUnit, nearestPoint, peakOf, type Series, UNITS } from "../../chart-data.ts";
-import type { Plot } from "../plot.ts";
+import type { Plot } from "../lazy/plot.ts";
 import { timeText } from "../ui/parts.tsx";
 import { travelTo } from "../ui/store.ts";
 
@@ -72,7 +72,7 @@ function usePlot({ unit, series, max }: ChartProps, onHover: (atMs: number | und
   useLayoutEffect(() => {
     let isUnmounted = false;
     const open = async () => {
-      const { createPlot } = (await import(PLOT)) as typeof import("../plot.ts");
+      const { createPlot } = (await import(PLOT)) as typeof import("../lazy/plot.ts");
       const element = figure.current?.querySelector<HTMLElement>(".chart-plot");
       const swatches = [...(figure.current?.querySelectorAll(".chart-swatch") ?? [])];
       if (isUnmounted || !element || swatches.length === 0) return;

@@ -46,7 +46,7 @@ function Screen({ container, onEnd }: { container: string; onEnd: (reason: strin
       if (!isUnmounted) onEnd(reason);
     };
     const open = async () => {
-      const { openTerminal } = (await import(TERMINAL)) as typeof import("../terminal.ts");
+      const { openTerminal } = (await import(TERMINAL)) as typeof import("../lazy/terminal.ts");
       if (!isUnmounted && element.current) close = openTerminal(element.current, container, end);
     };
     open().catch((error: unknown) => end(String(error)));

@@ -8,7 +8,7 @@ import {
   type Series,
   timeRange,
   UNITS,
-} from "../chart-data.ts";
+} from "../../chart-data.ts";
 
 export type PlotOptions = {
   unit: ChartUnit;

@@ -1,0 +1,94 @@
+/** @jsxImportSource hono/jsx/dom */
+/** Maps addresses to pages. */
+import type { Child } from "hono/jsx/dom";
+import { AlertsPage } from "./pages/alerts.tsx";
+
+import { EventsPage } from "./pages/events.tsx";
+import { HistoryPage } from "./pages/history.tsx";
+import { ManagersPage } from "./pages/managers.tsx";
+import { HostPage } from "./pages/node.tsx";
+import { HostsPage } from "./pages/nodes.tsx";
+import { Timeline } from "./pages/timeline.tsx";
+
+import { ServicePage } from "./pages/service.tsx";
+import { ServicesPage } from "./pages/services.tsx";
+import { TaskPage } from "./pages/tasks.tsx";
+
+import { DeployPage } from "./pages/deploy.tsx";
+import { StackPage } from "./pages/stack.tsx";
+
+import { NetworkPage } from "./pages/network.tsx";
+
+import { Button, Card, Empty, NotFound, Page, store, travelTo } from "./ui/index.ts";
+
+type Route = {
+  /** The navigation entry that the page belongs to, if it is not the page's own. */
+  section?: string;
+  /** True if the page can show the state at an earlier time. */
+  hasHistory?: true;
+  /** `id` and `tab` are the second and third part of the address, or empty. */
+  show(id: string, tab: string): Child;
+};
+
+/** Changes every ten seconds, which makes pages reload the data that the server does not push. */
+function tenSeconds(): string {
+  return String(Math.floor(Date.now() / 10_000));
+}
+
+const ROUTES = new Map<string, Route>(
+  Object.entries({
+    "": { show: () => <AlertsPage /> },
+    alerts: { show: () => <AlertsPage /> },
+
+    // Cluster
+    nodes: { hasHistory: true, show: () => <HostsPage /> },
+    node: { section: "nodes", hasHistory: true, show: (id) => <HostPage id={id} /> },
+    managers: { show: () => <ManagersPage state={tenSeconds()} /> },
+    events: { show: () => <EventsPage state={tenSeconds()} /> },
+
+    // Services
+    services: { hasHistory: true, show: () => <ServicesPage /> },
+    service: { section: "services", hasHistory: true, show: (id) => <ServicePage id={id} /> },
+    task: { section: "services", show: (id) => <TaskPage id={id} /> },
+
+    // Stacks
+    stack: { section: "stacks", hasHistory: true, show: (name) => <StackPage name={name} /> },
+    deploy: { section: "stacks", show: (name) => <DeployPage name={name} /> },
+
+    // Resources
+    network: { show: () => <NetworkPage state={tenSeconds()} /> },
+  } satisfies Record<string, Route>),
+);
+
+export function sectionOf([kind = ""]: readonly string[]): string {
+  return ROUTES.get(kind)?.section ?? kind;
+}
+
+export function CurrentPage({ path: [kind = "", id = "", tab = ""] }: { path: readonly string[] }) {
+  const route = ROUTES.get(kind);
+  if (!route) return <NotFound what="Page" parent={{ title: "Overview", to: "#" }} />;
+  const { atMs } = store;
+  let page: Child;
+  if (atMs === undefined || kind === "events") page = route.show(id, tab);
+  else if (route.hasHistory)
+    page = <HistoryPage key={String(atMs)} kind={kind} id={id} atMs={atMs} />;
+  else page = <NoHistory />;
+  return (
+    <>
+      {atMs !== undefined || kind === "events" ? <Timeline state={tenSeconds()} /> : null}
+      <div key={`${kind}/${id}`}>{page}</div>
+    </>
+  );
+}
+
+function NoHistory() {
+  return (
+    <Page title="No history">
+      <Card>
+        <Empty title="This page shows only the present">
+          <Button label="Show the present" onClick={() => travelTo(undefined)} />
+        </Empty>
+      </Card>
+    </Page>
+  );
+}

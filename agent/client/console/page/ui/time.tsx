@@ -1,0 +1,44 @@
+/** @jsxImportSource hono/jsx/dom */
+/** Times and durations, in the browser's time zone. */
+
+/** Formats a duration, such as `3 min`. */
+export function durationText(ms: number): string {
+  const seconds = Math.max(0, Math.round(ms / 1_000));
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7_200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172_800) return `${Math.round(seconds / 3_600)} h`;
+  return `${Math.round(seconds / 86_400)} days`;
+}
+
+const CLOCK = new Intl.DateTimeFormat([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
+const DAY = new Intl.DateTimeFormat([], { month: "short", day: "numeric" });
+const FULL = new Intl.DateTimeFormat([], {
+  dateStyle: "medium",
+  timeStyle: "long",
+  hourCycle: "h23",
+});
+
+/** Formats a time as `14:05`, with the date if it is not today. */
+export function timeText(atMs: number): string {
+  const isToday = new Date(atMs).toDateString() === new Date().toDateString();
+  return isToday ? CLOCK.format(atMs) : `${DAY.format(atMs)} ${CLOCK.format(atMs)}`;
+}
+
+/** Shows `3 min ago` or `in 2 h`, or the time of day if `isAbsolute`. The tooltip has the full time and its zone. */
+export function Time({
+  atMs,
+  isAbsolute = false,
+}: {
+  atMs: number | undefined;
+  isAbsolute?: boolean;
+}) {
+  if (atMs === undefined || Number.isNaN(new Date(atMs).getTime()))
+    return <span class="quiet">–</span>;
+  const ageMs = Date.now() - atMs;
+  const relative = ageMs < 0 ? `in ${durationText(-ageMs)}` : `${durationText(ageMs)} ago`;
+  return (
+    <time datetime={new Date(atMs).toISOString()} title={FULL.format(atMs)}>
+      {isAbsolute ? timeText(atMs) : Math.abs(ageMs) < 2_000 ? "just now" : relative}
+    </time>
+  );
+}
