@@ -1,35 +1,12 @@
 /** Describes the certificates for `shoal ingress cert ls`. The result contains no keys. */
 import { createSelector, hasUserCertificate } from "../../core/certificates/select.ts";
 import type { UnixMs } from "../../core/ids.ts";
-import {
-  type CertificateState,
-  readCertificateStatuses,
-} from "../../core/ingress/certificate-status.ts";
-import {
-  type Certificate,
-  certificatesByName,
-  type CertificateSource,
-} from "../../core/objects/certificate.ts";
+import { readCertificateStatuses } from "../../core/ingress/certificate-status.ts";
+import { type Certificate, certificatesByName } from "../../core/objects/certificate.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { tlsHostsOf } from "./catalog.ts";
 import { renewalTimeOf } from "./plan.ts";
-
-export type CertificateInfo = {
-  Name: string;
-  /** Absent for a routed hostname for which nothing has been ordered or added. */
-  Source?: CertificateSource;
-  Hostnames: string[];
-  State: CertificateState;
-  /** The routed hostnames that depend on this certificate. */
-  UsedBy: string[];
-  Issuer?: string;
-  ExpiresAt?: string;
-  RenewsAt?: string;
-  /** True from the request for an order until it has succeeded or failed. */
-  IsOrdering: boolean;
-  /** The reason and the remedy, if the certificate is missing or needs attention. */
-  Problem?: string;
-};
+import type { CertificateInfo } from "../specs/ingress.ts";
 
 export function routedHosts(view: ClusterView): Map<string, string> {
   return new Map(view.services().flatMap(tlsHostsOf));

@@ -38,6 +38,13 @@ export type ClusterApi = {
    */
   json(path: string, options?: CallOptions): Promise<unknown>;
   /**
+   * Sends a request and returns the response if it is successful. Unlike `call`, this method has no timeout, because
+   * deployments and backups can take a long time.
+   * @throws {ClusterError} with code `unavailable` if the cluster cannot be reached, or `docker` if the response has an
+   * HTTP error status.
+   */
+  request(path: string, options?: CallOptions): Promise<Response>;
+  /**
    * Sends a POST and upgrades the connection to a raw byte stream.
    * @throws {ClusterError} in the same cases as `json`.
    */
@@ -45,13 +52,6 @@ export type ClusterApi = {
 };
 
 export type ApiClient = ClusterApi & {
-  /**
-   * Sends a request and returns the response if it is successful. Unlike `call`, this method has no timeout, because
-   * deployments and backups can take a long time.
-   * @throws {ClusterError} with code `unavailable` if the cluster cannot be reached, or `docker` if the response has an
-   * HTTP error status.
-   */
-  request(path: string, options?: CallOptions): Promise<Response>;
   /** Opens one keep-alive connection that no other request shares. */
   openConnection(): { request(options: http.RequestOptions): http.ClientRequest; close(): void };
 };

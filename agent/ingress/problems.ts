@@ -1,4 +1,4 @@
-import type { IngressStatus } from "./status.ts";
+import type { IngressStatus } from "../specs/ingress.ts";
 
 /** Returns each problem once. While ingress is disabled, that is the only problem worth reporting. */
 export function problemsOf({ Enabled, Problems, Routes }: IngressStatus): string[] {

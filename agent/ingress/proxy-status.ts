@@ -11,23 +11,10 @@ import { INGRESS_LEVEL, nodeLevel } from "../../core/store/levels.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { RpcMethods } from "../../net/rpc/methods.ts";
 import { nodeName } from "../specs/request/lookup.ts";
+import type { ProxyInfo } from "../specs/ingress.ts";
 
 export type ProxyReport = RpcMethods["proxies"]["result"]["nodes"][number];
 
-export type ProxyInfo = {
-  NodeID: string;
-  Hostname: string;
-  /**
-   * - `serving`: the proxy has the current settings and accepts connections.
-   * - `starting`: it is being started or replaced.
-   * - `failed`: it does not serve, and `Problem` has the reason.
-   * - `unavailable`: the node is down, drained or too old, so no proxy is expected.
-   */
-  State: "serving" | "starting" | "failed" | "unavailable";
-  Problem?: string;
-  HAProxyVersion?: string;
-  OldWorkers?: number;
-};
 type Verdict = Pick<ProxyInfo, "State" | "Problem">;
 
 /** Lists the nodes that match the proxy's constraints. */

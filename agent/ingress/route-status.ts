@@ -1,9 +1,6 @@
 /** Describes the HTTP routes of services, with the reasons why a route does not work. No I/O. */
 import type { UnixMs } from "../../core/ids.ts";
-import {
-  type CertificateState,
-  readCertificateStatuses,
-} from "../../core/ingress/certificate-status.ts";
+import { readCertificateStatuses } from "../../core/ingress/certificate-status.ts";
 import { declaredRoutes, ROUTE_LABELS, routeName } from "../../core/ingress/labels.ts";
 import type { IngressSettings, Route } from "../../core/objects/ingress.ts";
 import { mayServe } from "../../core/objects/node.ts";
@@ -11,23 +8,7 @@ import type { Service } from "../../core/objects/service.ts";
 import type { Task } from "../../core/objects/task.ts";
 import { shouldRun } from "../../core/placement/slot.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-
-export type RouteInfo = {
-  URL: string;
-  Host: string;
-  Path: string;
-  Service: string;
-  Stack?: string;
-  Port: number;
-  Protocol: Route["protocol"];
-  TLS: Route["tls"];
-  /** False while another service holds the route. */
-  IsActive: boolean;
-  ReadyTasks: number;
-  /** Absent if the route is inactive or has no TLS. */
-  Certificate?: { State: CertificateState; Source?: string; ExpiresAt?: string; Message: string };
-  Problems: string[];
-};
+import type { RouteInfo } from "../specs/ingress.ts";
 
 export function routeInfos(
   view: ClusterView,

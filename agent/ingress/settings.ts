@@ -9,6 +9,7 @@ import {
   RELOAD_GRACE_SECONDS_MAX,
 } from "../../core/objects/ingress.ts";
 import { DEFAULT_PROXY_IMAGE } from "./proxy-service.ts";
+import type { IngressSettingsInfo } from "../specs/ingress.ts";
 
 export const LETS_ENCRYPT_DIRECTORY = "https://acme-v02.api.letsencrypt.org/directory";
 const CA_LENGTH_MAX = 32 * 1024;
@@ -49,17 +50,6 @@ export const ingressRequestSchema = z.strictObject({
   Restart: z.boolean().optional(),
 });
 export type IngressRequest = z.infer<typeof ingressRequestSchema>;
-
-export type IngressSettingsInfo = {
-  Image: string;
-  HTTPPort: number;
-  HTTPSPort: number;
-  ReloadGraceSeconds: number;
-  MaxOldWorkers: number;
-  AccessLog: boolean;
-  Constraints: string[];
-  ACME: false | { Email: string; Directory: string; CA?: string };
-};
 
 function refuse(problem: string): never {
   throw new ClusterError("invalid-argument", `Cannot enable ingress: ${problem}`);

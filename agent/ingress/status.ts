@@ -4,19 +4,10 @@ import { coversHost } from "../../core/objects/ingress.ts";
 import type { Service } from "../../core/objects/service.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { servedCertificates } from "../certificates/distributor.ts";
-import { type ProxyInfo, proxyInfos, proxyProblems, type ProxyReport } from "./proxy-status.ts";
-import { type RouteInfo, routeInfos } from "./route-status.ts";
-import { type IngressSettingsInfo, settingsInfo } from "./settings.ts";
-
-export type IngressStatus = {
-  Enabled: boolean;
-  /** Absent while ingress is disabled, and for users who are limited to some stacks. */
-  Settings?: IngressSettingsInfo;
-  Proxies: ProxyInfo[];
-  Routes: RouteInfo[];
-  /** Problems that affect all routes. */
-  Problems: string[];
-};
+import { proxyInfos, proxyProblems, type ProxyReport } from "./proxy-status.ts";
+import { routeInfos } from "./route-status.ts";
+import { settingsInfo } from "./settings.ts";
+import type { IngressStatus, ProxyInfo, RouteInfo } from "../specs/ingress.ts";
 
 export type StatusInput = {
   /** The services whose routes are listed. */

@@ -6,16 +6,16 @@ import { BACKUP_SECRET_LABELS } from "../objects/backup-labels.ts";
 import type { Secret } from "../objects/secret.ts";
 import type { ServiceSpec } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import type { ClusterView } from "../store/view.ts";
 
-type View = Pick<ClusterView, "secretByName">;
+type NamedSecret = Pick<Secret, "id" | "spec">;
+type View = { secretByName(name: string): NamedSecret | undefined };
 
 /** Finds a secret by its full name, or by the key from which `docker stack deploy` derives that name. */
 export function findBackupSecret(
   view: View,
   stack: string | undefined,
   name: string,
-): Secret | undefined {
+): NamedSecret | undefined {
   return (stack === undefined ? [name] : [`${stack}_${name}`, name])
     .map((candidate) => view.secretByName(candidate))
     .find((secret) => secret !== undefined && secret.spec.Labels?.[STACK_LABEL] === stack);

@@ -2,12 +2,10 @@
 import type { UnixMs } from "../ids.ts";
 import type { Service } from "../objects/service.ts";
 import type { Task } from "../objects/task.ts";
-import type { Volume, VolumeCopy, VolumeUser } from "../objects/volume.ts";
+import type { Volume, VolumeCopy, VolumeStatus, VolumeUser } from "../objects/volume.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf, volumesOf, writersOf } from "../volumes/task-volumes.ts";
-
-export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "unknown";
 
 /** Returns the recorded users whose service still exists and still mounts the volume. */
 export function currentUsers(view: ClusterView, volume: Volume): VolumeUser[] {

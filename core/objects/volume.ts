@@ -35,3 +35,5 @@ export const VOLUME_USERS_MAX = 64;
 export function volumeId({ nodeId, name }: VolumeCopy): string {
   return `${nodeId}.${name}`;
 }
+
+export type VolumeStatus = "in-use" | "left-behind" | "orphan" | "stale" | "unknown";

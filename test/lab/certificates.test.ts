@@ -2,7 +2,6 @@
 import { beforeAll, expect, test } from "bun:test";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { CertificateInfo } from "../../agent/certificates/list.ts";
 import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { IMAGE } from "../../scripts/lab/image.ts";
@@ -10,6 +9,7 @@ import { type Pebble, type PebbleOptions, startPebble } from "../../scripts/lab/
 import { loadProxyImage, PROXY_IMAGE } from "../../scripts/lab/proxy-image.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
+import type { CertificateInfo } from "../../agent/specs/ingress.ts";
 
 const OPTIONS = { agents: true, tools: ["pebble", "pebble-challtestsrv", "curl"] };
 const CACHE_DIR = "/var/lib/shoal/ingress-certificates";

@@ -5,10 +5,10 @@
 import { beforeAll, expect, test } from "bun:test";
 import { mkdirSync, readdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { OperationInfo } from "../../agent/api/routes/operations.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "./backup/restic.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
+import type { OperationInfo } from "../../agent/specs/volumes.ts";
 
 const PASSWORD = "it's a $ecret `password`";
 const POLL = { intervalMs: 300 };

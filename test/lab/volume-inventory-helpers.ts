@@ -1,8 +1,8 @@
 /** Helpers for the lab tests of the volume inventory. */
-import type { VolumeInfo, VolumeList } from "../../agent/api/routes/volume-list.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { IMAGE } from "../../scripts/lab/image.ts";
 import { waitFor } from "./lab.ts";
+import type { VolumeInfo, VolumeList } from "../../agent/specs/volumes.ts";
 
 /** Writes a random identity to the volume once, so that a new, empty volume is detected. */
 const PROGRAM = `

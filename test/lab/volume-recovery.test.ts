@@ -6,13 +6,13 @@ import { beforeAll, expect, test } from "bun:test";
 import { readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { parse } from "yaml";
-import type { OperationInfo } from "../../agent/api/routes/operations.ts";
 import type { Host } from "../../scripts/lab/host.ts";
 import { IS_FULL } from "../fixtures/full.ts";
 import { type Artifact, buildArtifact, importImage } from "./apps/images.ts";
 import { importResticImage, plainRestic, RESTIC_IMAGE } from "./backup/restic.ts";
 import { S3_CREDENTIALS, S3_URL, startS3 } from "./backup/s3.ts";
 import { describeLab, formSwarm, type Lab, labSkipReason, waitFor } from "./lab.ts";
+import type { OperationInfo } from "../../agent/specs/volumes.ts";
 
 const MANUAL = readFileSync(join(import.meta.dir, "../../agent/manual/backups.md"), "utf8");
 const LAB = { hosts: 6, agents: true, isFullOnly: true, tools: ["restic", "apt-get", "dpkg-deb"] };

@@ -8,22 +8,11 @@ import { NO_REPOSITORY_MESSAGE } from "../../backups/repository.ts";
 import { tagValue, tagValues } from "../../backups/snapshot-tags.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
+import type { SnapshotInfo } from "../../specs/volumes.ts";
 
 /** The deadline includes pulling the restic image. */
 const LIST_TIMEOUT_MS = 300_000;
 const UNREACHABLE_MS_MAX = 5_000;
-
-export type SnapshotInfo = {
-  ID: string;
-  Time: string;
-  /** `files`, `dump`, `before-restore` or `cluster`. */
-  Kind: string;
-  /** The slot number, or the hostname for a global service. Empty for the cluster state. */
-  Slot: string;
-  /** The hostname of the node on which the snapshot was taken. */
-  Node: string;
-  Volumes: string[];
-};
 
 /** Returns the snapshots with all the tags that any of the nodes sees, oldest first. */
 export async function readSnapshots(

@@ -27,10 +27,12 @@ import { findHostPrivilege } from "../../specs/validate/host-privileges.ts";
 import { foreignUseProblem } from "../authz/stack-ownership.ts";
 import { findScopedService, scopedView } from "../authz/stack-scope.ts";
 import { currentCaller, requireAdmin } from "../request/caller.ts";
+import { listBackups, previewRestore } from "./backup-reports.ts";
 import { describeSnapshot, readSnapshots } from "./backup-snapshots.ts";
 import { type ApiContext, propose } from "./context.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
+import type { RestoreResponse } from "../../specs/volumes.ts";
 
 /** The engine's rule for volume names. */
 const VOLUME_NAME = /^[a-zA-Z0-9][\w.-]{1,254}$/;
@@ -43,15 +45,31 @@ const restoreSchema = z.strictObject({
   Node: text,
   As: text,
   LostOnly: z.boolean().default(false),
+  DryRun: z.boolean().default(false),
 });
-
-/** `ID` is absent if `LostOnly` found nothing to restore. */
-export type RestoreResponse = { ID?: string; Problems: string[] };
 
 /** A service with backup labels. `volume` and `slotKey` are set if it was named by one of its volumes. */
 type Subject = { service: Service; policy: BackupPolicy; volume?: string; slotKey?: string };
 
 export const BACKUP_ROUTES = [
+  route({
+    method: "GET",
+    path: "/shoal/v1/backups",
+    role: "look",
+    scope: "filtered",
+    openapi: {
+      operationId: "listBackups",
+      summary: "List the services that have backup labels (managers only)",
+      responses: {
+        200: json(
+          "Each service's Repository, Schedule, Keep, Mode, Volumes, NextRun, LastSuccess and LastFailure",
+          { type: "array" },
+        ),
+      },
+    },
+    handler: async (c, { deps }) => c.json(await deps.read(listBackups)),
+  }),
+
   route({
     method: "POST",
     path: "/shoal/v1/backups/:id",
@@ -145,7 +163,7 @@ export const BACKUP_ROUTES = [
       requestBody: {
         required: true,
         ...json(
-          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost",
+          "Snapshot: ID or prefix (default: each slot's latest). Slot: restore only this slot. Node: restore on this node. As: restore into a new volume with this name. LostOnly: restore only the slots whose data is lost. DryRun: change nothing, and return the plan",
           {
             type: "object",
             properties: {
@@ -154,12 +172,13 @@ export const BACKUP_ROUTES = [
               Node: { type: "string" },
               As: { type: "string" },
               LostOnly: { type: "boolean", default: false },
+              DryRun: { type: "boolean", default: false },
             },
           },
         ),
       },
       responses: {
-        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored",
+        200: "ID: the operation's ID, unless there is nothing to restore. Problems: the lost slots that cannot be restored. Plan, for a dry run: the volumes that would be written, and the tasks that would stop",
         400: "The restore is impossible; the message says why",
         404: "No such service, volume, node or snapshot",
       },
@@ -184,6 +203,10 @@ export const BACKUP_ROUTES = [
       const slotKey = body.Slot ?? subject.slotKey;
       const request = { ...subject, snapshotRef: body.Snapshot, slotKey, newVolume, isLostOnly };
       const { slots, problems: Problems } = await deps.read((view) => planRestore(view, request));
+      if (body.DryRun) {
+        const Plan = await deps.read((view) => previewRestore(view, slots));
+        return c.json({ Plan, Problems } satisfies RestoreResponse);
+      }
       if (slots.length === 0) return c.json({ Problems } satisfies RestoreResponse);
       const ID = await startOperation(
         context,

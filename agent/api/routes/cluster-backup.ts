@@ -3,7 +3,7 @@ import { z } from "zod";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { parseBackupSettings } from "../../../core/objects/backup-labels.ts";
-import type { ClusterBackup, Retention } from "../../../core/objects/backup.ts";
+import type { ClusterBackup } from "../../../core/objects/backup.ts";
 import type { Cluster } from "../../../core/objects/cluster.ts";
 import { clusterBackupOperation } from "../../../core/orchestrator/scheduled-backups.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
@@ -17,6 +17,7 @@ import { startOperation } from "./backups.ts";
 import { propose } from "./context.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
+import type { ClusterBackupInfo } from "../../specs/volumes.ts";
 
 const PATH = "/shoal/v1/cluster-backup";
 const NOT_ENABLED = { 400: "Backups of the cluster state are not enabled" };
@@ -33,15 +34,6 @@ const settingsSchema = z.strictObject({
   Timeout: optional,
 });
 export type ClusterBackupRequest = z.input<typeof settingsSchema>;
-
-export type ClusterBackupInfo = {
-  Repository: string;
-  Schedule?: string;
-  Timezone: string;
-  Keep: Retention;
-  Image: string;
-  NextRun?: string;
-};
 
 export const CLUSTER_BACKUP_ROUTES = [
   route({

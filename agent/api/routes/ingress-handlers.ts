@@ -5,7 +5,7 @@ import type { Service } from "../../../core/objects/service.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { disableActions, enableActions } from "../../ingress/changes.ts";
 import { problemsOf } from "../../ingress/problems.ts";
-import { type IngressStatus, ingressStatus } from "../../ingress/status.ts";
+import { ingressStatus } from "../../ingress/status.ts";
 import { ingressRequestSchema, settingsInfo } from "../../ingress/settings.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { readBody } from "../../specs/request/body.ts";
@@ -14,6 +14,7 @@ import { scopedView } from "../authz/stack-scope.ts";
 import { currentCaller } from "../request/caller.ts";
 import { type ApiContext, propose, proposeWithRetry, registryAuth } from "./context.ts";
 import { resolveServiceImage } from "./image-names.ts";
+import type { IngressStatus } from "../../specs/ingress.ts";
 
 export async function getIngress(c: Context, { deps }: ApiContext): Promise<Response> {
   const stack = c.req.query("stack");

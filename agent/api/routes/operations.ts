@@ -5,18 +5,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { scopedView } from "../authz/stack-scope.ts";
 import { proposeWithRetry } from "./context.ts";
 import { route } from "./route.ts";
-
-export type OperationInfo = {
-  ID: string;
-  Kind: string;
-  Title: string;
-  State: Operation["state"];
-  Message: string;
-  Progress?: { DoneBytes: number; TotalBytes?: number };
-  Stack?: string;
-  CreatedAt: string;
-  UpdatedAt: string;
-};
+import type { OperationInfo } from "../../specs/volumes.ts";
 
 export const OPERATION_ROUTES = [
   route({
@@ -27,7 +16,9 @@ export const OPERATION_ROUTES = [
     openapi: {
       operationId: "listOperations",
       summary: "List running and recent operations, oldest first (managers only)",
-      responses: { 200: "Each operation's kind, title, state, message and progress" },
+      responses: {
+        200: "Each operation's kind, title, state, message, progress and user, and its service or volumes",
+      },
     },
     handler: async (c, { deps }) => {
       const operations = await deps.read((view) => scopedView(view).operations());
@@ -94,7 +85,7 @@ function findOperation(view: ClusterView, ref: string): Operation {
 }
 
 function describe(operation: Operation): OperationInfo {
-  const { id, details, title, state, message, progress, stack } = operation;
+  const { id, details, title, state, message, progress, stack, by, isCancelled } = operation;
   const total = progress?.totalBytes === undefined ? {} : { TotalBytes: progress.totalBytes };
   return {
     ID: id,
@@ -104,7 +95,19 @@ function describe(operation: Operation): OperationInfo {
     Message: message,
     ...(progress ? { Progress: { DoneBytes: progress.doneBytes, ...total } } : {}),
     ...(stack === undefined ? {} : { Stack: stack }),
+    ...subjectOf(details),
+    ...(by === undefined ? {} : { By: by }),
+    ...(isCancelled ? { IsCancelled: true } : {}),
     CreatedAt: new Date(operation.createdAtMs).toISOString(),
     UpdatedAt: new Date(operation.updatedAtMs).toISOString(),
   };
+}
+
+function subjectOf(details: Operation["details"]): Pick<OperationInfo, "Service" | "Volumes"> {
+  if (details.kind === "move") return { Volumes: details.volumes };
+  if (details.kind === "removal") return { Volumes: [details.name] };
+  if (details.kind === "backup") return { Service: details.serviceName };
+  if (details.kind !== "restore") return {};
+  const { serviceName, newVolume } = details;
+  return { Service: serviceName, ...(newVolume === undefined ? {} : { Volumes: [newVolume] }) };
 }

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeId } from "../../../core/ids.ts";
 import { localVolumeMounts } from "../../../core/objects/local-data.ts";
-import type { NodeObject, NodeState } from "../../../core/objects/node.ts";
+import type { NodeObject } from "../../../core/objects/node.ts";
 import { isTaskDead, taskStateAtLeast } from "../../../core/objects/task.ts";
 import {
   type Volume,
@@ -14,7 +14,7 @@ import { userKey } from "../../../core/placement/data-places.ts";
 import { nodeLevel, requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { volumesOf } from "../../../core/volumes/task-volumes.ts";
-import { currentUsers, type VolumeStatus, volumeStatus } from "../../../core/inventory/usage.ts";
+import { currentUsers, volumeStatus } from "../../../core/inventory/usage.ts";
 import type { NodeResult } from "../../../net/rpc/node-queries.ts";
 import { volumeName } from "../../../net/rpc/volume-schemas.ts";
 import { isLimited } from "../../specs/access.ts";
@@ -22,25 +22,9 @@ import { findNode, nodeName } from "../../specs/request/lookup.ts";
 import { scopedView } from "../authz/stack-scope.ts";
 import { currentCaller, isStackInScope } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
+import type { VolumeInfo, VolumeList } from "../../specs/volumes.ts";
 
 const QUERY_TIMEOUT_MS = 15_000;
-
-export type VolumeInfo = {
-  Name: string;
-  Node: { ID: string; Hostname: string; State: NodeState | "removed" };
-  Stack?: string;
-  Status: VolumeStatus;
-  Stale?: { Reason: "moved"; MovedTo: string } | { Reason: "incomplete" };
-  /** The slots of existing services that use the copy or have left it. A global service has slot 0. */
-  Users: { Service: string; Slot: number; HasLeft: boolean }[];
-  /** The names of some standalone containers that mount the copy. Only administrators receive them. */
-  Containers?: string[];
-  /** The disk usage. Absent if it is unknown. If `IsMeasuring` is set, it is an earlier result. */
-  SizeBytes?: number;
-  IsMeasuring?: true;
-  LastBackup?: { Time: string; SnapshotID: string };
-};
-export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };
 
 type Filter = { name: string | undefined; node: string | undefined; onlyOrphans: boolean };
 type Details = NodeResult<"volumes-here">["volumes"][number];

@@ -2,8 +2,6 @@
 import { readFileSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { parseBackupSettings } from "../../../core/objects/backup-labels.ts";
-import type { SnapshotInfo } from "../../api/routes/backup-snapshots.ts";
-import type { ClusterBackupInfo } from "../../api/routes/cluster-backup.ts";
 import { decodeKeys, repositoryEnv } from "../../backups/access.ts";
 import { fetchClusterState } from "../../backups/cluster-state.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
@@ -11,6 +9,7 @@ import type { ApiClient } from "../api-client.ts";
 import { followOperation } from "./operations.ts";
 import { print, printJson } from "./print.ts";
 import { table, timeText } from "./table.ts";
+import type { ClusterBackupInfo, SnapshotInfo } from "../../specs/volumes.ts";
 
 const PATH = "/shoal/v1/cluster-backup";
 

@@ -1,11 +1,10 @@
 /** Prints the URLs of a stack after `shoal deploy`, once their certificates have been issued. */
 import { ClusterError } from "../../../core/errors.ts";
-import type { IngressStatus } from "../../ingress/status.ts";
-import type { RouteInfo } from "../../ingress/route-status.ts";
 import type { ApiClient } from "../api-client.ts";
 import type { Progress } from "../progress.ts";
-import { readIngress } from "./ingress-list.ts";
+import { readIngress } from "../ingress-api.ts";
 import { problemsOf } from "../../ingress/problems.ts";
+import type { IngressStatus, RouteInfo } from "../../specs/ingress.ts";
 
 /** An order usually takes a few seconds. After this time, the command reports the certificate as pending. */
 const CERTIFICATE_WAIT_MS = 60_000;

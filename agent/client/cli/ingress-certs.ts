@@ -1,21 +1,21 @@
 /** `shoal ingress cert`. */
 import { ClusterError } from "../../../core/errors.ts";
 import type { CertificateRequest } from "../../api/routes/ingress-certificates.ts";
-import type {
-  CertificateAddition,
-  CertificateRemoval,
-  CertificateRenewal,
-} from "../../certificates/admin.ts";
+import type { CertificateAddition } from "../../certificates/admin.ts";
 import { INPUT_LENGTH_MAX } from "../../certificates/key-pair.ts";
-import type { CertificateInfo } from "../../certificates/list.ts";
 import { decodeText } from "../../host/text-file.ts";
 import type { ApiClient } from "../api-client.ts";
+import {
+  CERTIFICATES_PATH,
+  fetchCertificates,
+  requestCertificateRemoval,
+  requestRenewal,
+} from "../ingress-api.ts";
 import { readBytes } from "../project/read-file.ts";
 import type { CertFlags } from "./ingress-cert-commands.ts";
 import { print, printError, printJson } from "./print.ts";
 import { table } from "./table.ts";
 
-const PATH = "/shoal/v1/ingress/certificates";
 const RENEW_TIMEOUT_MS = 180_000;
 const POLL_MS = 500;
 const HOSTNAMES_SHOWN_MAX = 3;
@@ -33,7 +33,10 @@ export async function addCertificate(
     ...(name === undefined ? {} : { Name: name }),
     Force: force === true,
   };
-  const added = (await api.json(PATH, { method: "POST", body })) as CertificateAddition;
+  const added = (await api.json(CERTIFICATES_PATH, {
+    method: "POST",
+    body,
+  })) as CertificateAddition;
   if (json) return printJson(added);
   for (const warning of added.Warnings) printError(`Warning: ${warning}`);
   print(
@@ -62,10 +65,8 @@ function readPem(path: string, tool: "x509" | "pkey"): string {
   );
 }
 
-const fetchList = async (api: ApiClient) => (await api.json(PATH)) as CertificateInfo[];
-
 export async function listCertificates(api: ApiClient, { json }: CertFlags): Promise<void> {
-  const certificates = await fetchList(api);
+  const certificates = await fetchCertificates(api);
   if (json) return printJson(certificates);
   const rows = certificates.map(
     ({ Name, Source = "-", Hostnames, State, UsedBy, Issuer = "-", ExpiresAt }) => {
@@ -91,10 +92,7 @@ export async function removeCertificate(
   name: string,
   { force, json }: CertFlags,
 ): Promise<void> {
-  const query = new URLSearchParams({ name, force: String(force === true) });
-  const removed = (await api.json(`${PATH}?${query.toString()}`, {
-    method: "DELETE",
-  })) as CertificateRemoval;
+  const removed = await requestCertificateRemoval(api, name, force === true);
   if (json) return printJson(removed);
   print(`Removed ${removed.Source === "acme" ? "ACME " : ""}certificate ${removed.Name}`);
 }
@@ -104,8 +102,7 @@ export async function renewCertificates(
   hostname: string | undefined,
   { detach, json }: CertFlags,
 ): Promise<void> {
-  const body = hostname === undefined ? {} : { Hostname: hostname };
-  const renewal = (await api.json(`${PATH}/renew`, { method: "POST", body })) as CertificateRenewal;
+  const renewal = await requestRenewal(api, hostname);
   const hostnames = new Set(renewal.Hostnames);
   const deadlineMs = performance.now() + (detach ? 0 : RENEW_TIMEOUT_MS);
   if (!json) {
@@ -115,7 +112,9 @@ export async function renewCertificates(
     );
   }
   const fetchOrdered = async () =>
-    (await fetchList(api)).filter(({ Name, Source }) => Source !== "user" && hostnames.has(Name));
+    (await fetchCertificates(api)).filter(
+      ({ Name, Source }) => Source !== "user" && hostnames.has(Name),
+    );
   let certificates = await fetchOrdered();
   while (certificates.some(({ IsOrdering }) => IsOrdering) && performance.now() < deadlineMs) {
     await Bun.sleep(POLL_MS);

@@ -1,27 +1,11 @@
 /** Implements `shoal ingress ls`. */
-import { ClusterError } from "../../../core/errors.ts";
-import type { IngressStatus } from "../../ingress/status.ts";
 import { plainLine } from "../../host/plain-text.ts";
-import type { RouteInfo } from "../../ingress/route-status.ts";
-import { type ApiClient, textOf } from "../api-client.ts";
+import type { ApiClient } from "../api-client.ts";
+import { readIngress } from "../ingress-api.ts";
 import { print, printJson } from "./print.ts";
 import { table } from "./table.ts";
 import { problemsOf } from "../../ingress/problems.ts";
-
-export const INGRESS_PATH = "/shoal/v1/ingress";
-
-/** @throws {ClusterError} with code `failed-precondition` if the agent is too old. */
-export async function readIngress(api: ApiClient, stack?: string): Promise<IngressStatus> {
-  const path = `${INGRESS_PATH}${stack === undefined ? "" : `?stack=${encodeURIComponent(stack)}`}`;
-  const response = await api.call(path);
-  const text = await textOf(response);
-  if (response.ok) return JSON.parse(text) as IngressStatus;
-  if (response.status !== 404) return (await api.json(path)) as IngressStatus;
-  throw new ClusterError(
-    "failed-precondition",
-    `The agent at ${api.name} is too old for HTTP ingress. Upgrade the cluster (shoal help upgrade)`,
-  );
-}
+import type { IngressStatus, RouteInfo } from "../../specs/ingress.ts";
 
 export async function listIngress(api: ApiClient, flags: { json?: boolean }): Promise<void> {
   const status = await readIngress(api);

@@ -2,17 +2,17 @@
 import { readFileSync, statSync } from "node:fs";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
 import { parseGoDurationMs } from "../../../core/objects/go-duration.ts";
-import type { IngressStatus } from "../../ingress/status.ts";
 import { decodeText } from "../../host/text-file.ts";
-import type { IngressRequest, IngressSettingsInfo } from "../../ingress/settings.ts";
+import type { IngressRequest } from "../../ingress/settings.ts";
 import type { ApiClient } from "../api-client.ts";
 import { createProgress, type Progress } from "../progress.ts";
 import { registryAuths } from "../registry-auth.ts";
 import { confirm } from "./confirm.ts";
-import { INGRESS_PATH, readIngress } from "./ingress-list.ts";
+import { INGRESS_PATH, readIngress } from "../ingress-api.ts";
 import { print, printJson } from "./print.ts";
 import { waitSecondsOf } from "./stack-wait.ts";
 import { OLD_WORKERS_MAX, RELOAD_GRACE_SECONDS_MAX } from "../../../core/objects/ingress.ts";
+import type { IngressSettingsInfo, IngressStatus } from "../../specs/ingress.ts";
 
 export type EnableFlags = {
   acmeEmail?: string;

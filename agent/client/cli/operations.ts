@@ -1,17 +1,16 @@
 /** `shoal operation`, and the progress display of every command that starts an operation. */
 import { ClusterError } from "../../../core/errors.ts";
-import { sizeText } from "../../../core/size-text.ts";
-import type { OperationInfo } from "../../api/routes/operations.ts";
 import type { ApiClient } from "../api-client.ts";
 import { print, printJson } from "./print.ts";
 import { createProgress } from "../progress.ts";
+import { operationPath, requestCancel } from "../volume-api.ts";
+import { operationStatusText, progressText } from "../volume-text.ts";
 import { readWithRetry } from "./reconnect.ts";
 import { ago, table } from "./table.ts";
+import type { OperationInfo } from "../../specs/volumes.ts";
 
 const POLL_MS = 200;
 const SHORT_ID_LENGTH = 12;
-
-const pathOf = (ref: string) => `/shoal/v1/operations/${encodeURIComponent(ref)}`;
 
 export async function listOperations(api: ApiClient, flags: { json?: boolean }): Promise<void> {
   const operations = (await api.json("/shoal/v1/operations")) as OperationInfo[];
@@ -21,7 +20,7 @@ export async function listOperations(api: ApiClient, flags: { json?: boolean }):
     operation.Title,
     operation.State,
     ago(operation.CreatedAt, Date.now()),
-    statusOf(operation),
+    operationStatusText(operation),
   ]);
   print(table(["ID", "OPERATION", "STATE", "STARTED", "STATUS"], rows));
 }
@@ -45,7 +44,7 @@ export async function followOperation(
 }
 
 export async function cancelOperation(api: ApiClient, ref: string): Promise<void> {
-  await api.request(`${pathOf(ref)}/cancel`, { method: "POST" });
+  await requestCancel(api, ref);
   const { State, Title, Message } = await waitForEnd(api, ref);
   if (State === "failed") return print(`Stopped the operation to ${Title}: ${Message}`);
   throw new ClusterError("docker", `The operation finished before it was cancelled: ${Message}`);
@@ -64,26 +63,15 @@ async function waitForEnd(
     // Keep each finished step on the screen.
     if (operation.Message !== step) progress.end();
     step = operation.Message;
-    progress.update(ref, step, bytesOf(operation));
+    progress.update(ref, step, progressText(operation));
     await Bun.sleep(POLL_MS);
   }
 }
 
 async function readOperation(api: ApiClient, ref: string): Promise<OperationInfo> {
-  const { body } = await readWithRetry(api, () => pathOf(ref), {
+  const { body } = await readWithRetry(api, () => operationPath(ref), {
     failure: (reason) =>
       `Cannot read the operation's progress: ${reason}. The operation continues; follow it with "shoal operation wait ${ref}"`,
   });
   return body as OperationInfo;
-}
-
-function statusOf(operation: OperationInfo): string {
-  const bytes = bytesOf(operation);
-  return bytes === undefined ? operation.Message : `${operation.Message} ${bytes}`;
-}
-
-function bytesOf({ Progress }: OperationInfo): string | undefined {
-  if (!Progress) return undefined;
-  const total = Progress.TotalBytes === undefined ? "" : ` of ${sizeText(Progress.TotalBytes)}`;
-  return `(${sizeText(Progress.DoneBytes)}${total})`;
 }

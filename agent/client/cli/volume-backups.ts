@@ -1,10 +1,9 @@
 /** `shoal volume backup`, `snapshots` and `restore`. */
 import { ClusterError } from "../../../core/errors.ts";
 import { REPOSITORY_LABEL } from "../../../core/objects/backup-labels.ts";
-import type { SnapshotInfo } from "../../api/routes/backup-snapshots.ts";
-import type { RestoreResponse } from "../../api/routes/backups.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
+import { fetchSnapshots, requestBackup, requestRestore } from "../volume-api.ts";
 import { followOperation } from "./operations.ts";
 import { print, printJson } from "./print.ts";
 import { table, timeText } from "./table.ts";
@@ -19,16 +18,13 @@ export type VolumeRestoreFlags = {
   detach?: boolean;
 };
 
-const pathOf = (ref: string) => `/shoal/v1/backups/${encodeURIComponent(ref)}`;
-
 export async function backUpVolumes(
   api: ApiClient,
   ref: string,
   flags: VolumeBackupFlags,
 ): Promise<void> {
-  const body = { Slot: flags.slot, Force: flags.force };
-  const { ID } = (await api.json(pathOf(ref), { method: "POST", body })) as { ID: string };
-  await followOperation(api, ID, flags);
+  const id = await requestBackup(api, ref, { Slot: flags.slot, Force: flags.force });
+  await followOperation(api, id, flags);
 }
 
 export async function listVolumeSnapshots(
@@ -36,10 +32,7 @@ export async function listVolumeSnapshots(
   ref: string,
   flags: { node?: string; json?: boolean },
 ): Promise<void> {
-  const query = flags.node === undefined ? "" : `?node=${encodeURIComponent(flags.node)}`;
-  const snapshots = (await (
-    await api.request(`${pathOf(ref)}/snapshots${query}`)
-  ).json()) as SnapshotInfo[];
+  const snapshots = await fetchSnapshots(api, ref, flags.node);
   if (flags.json) return printJson(snapshots);
   const rows = snapshots.map(({ ID, Time, Slot, Kind, Node, Volumes }) => [
     shortId(ID),
@@ -64,11 +57,6 @@ export async function restoreVolumes(
   const body = { Snapshot: flags.snapshot, Slot: flags.slot, Node: flags.node, As: flags.as };
   const { ID = "" } = await requestRestore(api, ref, body);
   await followOperation(api, ID, flags);
-}
-
-async function requestRestore(api: ApiClient, ref: string, body: object): Promise<RestoreResponse> {
-  const response = await api.request(`${pathOf(ref)}/restore`, { method: "POST", body });
-  return (await response.json()) as RestoreResponse;
 }
 
 /** Restores one service after the other, and continues after a failure. */

@@ -1,13 +1,12 @@
 /** `shoal volume ls` and `shoal volume rm`. */
-import { ClusterError } from "../../../core/errors.ts";
-import { sizeText } from "../../../core/size-text.ts";
-import { volumeName } from "../../../net/rpc/volume-schemas.ts";
-import type { VolumeInfo, VolumeList } from "../../api/routes/volume-list.ts";
 import { plainLine } from "../../host/plain-text.ts";
 import type { ApiClient } from "../api-client.ts";
+import { requestVolumeRemoval } from "../volume-api.ts";
+import { volumeSizeText, volumeStatusText, volumeUserText } from "../volume-text.ts";
 import { followOperation } from "./operations.ts";
 import { print, printJson } from "./print.ts";
 import { ago, table } from "./table.ts";
+import type { VolumeInfo, VolumeList } from "../../specs/volumes.ts";
 
 export type ListFlags = { node?: string; orphans?: boolean; json?: boolean };
 export type RemoveFlags = { node: string; force?: boolean };
@@ -36,10 +35,10 @@ export async function listVolumes(
     return [
       volume.Name,
       isAmbiguous ? `${Hostname} (${ID.slice(0, SHORT_ID_LENGTH)})` : Hostname,
-      sizeOf(volume),
+      volumeSizeText(volume),
       usersOf(volume),
       volume.LastBackup ? ago(volume.LastBackup.Time, Date.now()) : "never",
-      statusOf(volume),
+      volumeStatusText(volume),
     ];
   });
   print(table(["VOLUME", "NODE", "SIZE", "USERS", "LAST-BACKUP", "STATUS"], rows));
@@ -51,38 +50,12 @@ export async function removeVolume(
   name: string,
   flags: RemoveFlags,
 ): Promise<void> {
-  // Names such as ".." would change the request's path.
-  if (!volumeName.safeParse(name).success) {
-    const message = `invalid volume name ${JSON.stringify(name)}: see "shoal volume ls" for the names`;
-    throw new ClusterError("invalid-argument", message);
-  }
-  const query = new URLSearchParams({ node: flags.node, force: String(flags.force === true) });
-  const response = await api.request(`/shoal/v1/volumes/${name}?${query.toString()}`, {
-    method: "DELETE",
-  });
-  const { ID } = (await response.json()) as { ID: string };
-  await followOperation(api, ID);
-}
-
-function sizeOf({ SizeBytes, IsMeasuring }: VolumeInfo): string {
-  if (SizeBytes === undefined) return IsMeasuring ? "measuring" : "-";
-  return `${sizeText(SizeBytes)}${IsMeasuring ? " (measuring)" : ""}`;
+  await followOperation(api, await requestVolumeRemoval(api, name, flags));
 }
 
 function usersOf({ Users, Containers = [] }: VolumeInfo): string {
-  const slots = Users.toSorted((a, b) => Number(a.HasLeft) - Number(b.HasLeft)).map(
-    ({ Service, Slot, HasLeft }) =>
-      `${Service}${Slot === 0 ? "" : `.${Slot}`}${HasLeft ? " (left)" : ""}`,
-  );
+  const slots = Users.toSorted((a, b) => Number(a.HasLeft) - Number(b.HasLeft)).map(volumeUserText);
   const names = [...slots, ...Containers.map((name) => `container ${name}`)];
   const more = names.length > USERS_SHOWN_MAX ? ["..."] : [];
   return [...names.slice(0, USERS_SHOWN_MAX), ...more].join(", ") || "-";
-}
-
-function statusOf({ Status, Stale, Node }: VolumeInfo): string {
-  const reason = Stale?.Reason === "moved" ? `moved to ${Stale.MovedTo}` : Stale?.Reason;
-  const status = reason === undefined ? Status.replace("-", " ") : `stale (${reason})`;
-  if (Node.State === "ready" || Node.State === "unknown") return status;
-  const isImplied = Status === "unknown" || (Status === "in-use" && Node.State !== "disconnected");
-  return isImplied ? `node ${Node.State}` : `${status}, node ${Node.State}`;
 }

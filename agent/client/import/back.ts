@@ -4,7 +4,6 @@ import { hasLocalData } from "../../../core/objects/local-data.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { hasSamePorts, isSameSpec, isSameTemplate } from "../../../core/placement/task-dirty.ts";
-import type { OperationInfo } from "../../api/routes/operations.ts";
 import { remove } from "./calls.ts";
 import { attachedContainers, findData } from "./group-checks.ts";
 import {
@@ -26,6 +25,7 @@ import { restoreInSwarm } from "./restore.ts";
 import { slotPlaces } from "./slots.ts";
 import { nodeName, type Session, type Survey } from "./survey.ts";
 import { constraintsOf, dynamicPorts, shoalSpec } from "./translate.ts";
+import type { OperationInfo } from "../../specs/volumes.ts";
 
 export type BackPlan = Findings & {
   record: ImportRecord;

@@ -1,5 +1,6 @@
 /** Authorization of backup labels and restores, beyond the roles of their routes. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import type { ServiceBackupInfo } from "../../../agent/specs/volumes.ts";
 import { type AuthzCluster, backupLabels, labelsOf, startAuthzCluster } from "./authz-cluster.ts";
 import { serviceSpec } from "./lab.ts";
 
@@ -81,4 +82,11 @@ test("the cluster repository's password is neither stored in plaintext nor retur
   for (const path of ["/shoal/v1/cluster-backup", "/swarm", "/info"]) {
     expect(await ask("all", "GET", path)).not.toContain(stored?.sealedKeys ?? "");
   }
+});
+
+test("the list of backups has only the services of the user's stacks", async () => {
+  const list = async (user: string) =>
+    JSON.parse((await authz.call(user, "GET", "/shoal/v1/backups")).text) as ServiceBackupInfo[];
+  expect((await list("look")).map(({ Service }) => Service)).toContain("bank_web");
+  expect(new Set((await list("look-shop")).map(({ Stack }) => Stack))).toEqual(new Set(["shop"]));
 });

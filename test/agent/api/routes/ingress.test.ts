@@ -1,5 +1,4 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
-import type { IngressStatus } from "../../../../agent/ingress/status.ts";
 import { renderIngress } from "../../../../agent/client/cli/ingress-list.ts";
 import type { ProxyReport } from "../../../../agent/ingress/proxy-status.ts";
 import { planAllocation } from "../../../../core/allocator/allocate.ts";
@@ -8,6 +7,7 @@ import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import type { TaskStatus } from "../../../../core/objects/task.ts";
 import { CA_PEM, makeNode, makeTask, NODE_ID } from "../fake-ports.ts";
 import { type ApiLab, createLab, serviceSpec } from "../lab.ts";
+import type { IngressStatus } from "../../../../agent/specs/ingress.ts";
 
 const PATH = "/shoal/v1/ingress";
 let lab: ApiLab;

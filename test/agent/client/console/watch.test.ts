@@ -15,6 +15,7 @@ test("a learner does not count towards quorum", async () => {
     name: "",
     call: async () => Response.json({ nodes: [], services: [], tasks: [] }),
     json: async (path) => (path === "/shoal/v1/use" ? [] : status),
+    request: () => Promise.reject(new Error("not asked for")),
     hijack: () => Promise.reject(new Error("not asked for")),
   };
   const { promise, resolve } = Promise.withResolvers<Update>();

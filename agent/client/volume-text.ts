@@ -1,0 +1,31 @@
+/** Describes volumes and operations, for the CLI and the web console. This file also runs in the browser. */
+import { sizeText } from "../../core/size-text.ts";
+import type { OperationInfo, VolumeInfo } from "../specs/volumes.ts";
+
+export function volumeSizeText({ SizeBytes, IsMeasuring }: VolumeInfo): string {
+  if (SizeBytes === undefined) return IsMeasuring ? "measuring" : "-";
+  return `${sizeText(SizeBytes)}${IsMeasuring ? " (measuring)" : ""}`;
+}
+
+export function volumeUserText({ Service, Slot, HasLeft }: VolumeInfo["Users"][number]): string {
+  return `${Service}${Slot === 0 ? "" : `.${Slot}`}${HasLeft ? " (left)" : ""}`;
+}
+
+export function volumeStatusText({ Status, Stale, Node }: VolumeInfo): string {
+  const reason = Stale?.Reason === "moved" ? `moved to ${Stale.MovedTo}` : Stale?.Reason;
+  const status = reason === undefined ? Status.replace("-", " ") : `stale (${reason})`;
+  if (Node.State === "ready" || Node.State === "unknown") return status;
+  const isImplied = Status === "unknown" || (Status === "in-use" && Node.State !== "disconnected");
+  return isImplied ? `node ${Node.State}` : `${status}, node ${Node.State}`;
+}
+
+export function operationStatusText(operation: OperationInfo): string {
+  const bytes = progressText(operation);
+  return bytes === undefined ? operation.Message : `${operation.Message} ${bytes}`;
+}
+
+export function progressText({ Progress }: OperationInfo): string | undefined {
+  if (!Progress) return undefined;
+  const total = Progress.TotalBytes === undefined ? "" : ` of ${sizeText(Progress.TotalBytes)}`;
+  return `(${sizeText(Progress.DoneBytes)}${total})`;
+}

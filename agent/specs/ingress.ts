@@ -1,0 +1,74 @@
+/** The API's responses about routes and certificates. Types only, because the web console also loads this file. */
+import type { CertificateState } from "../../core/ingress/certificate-status.ts";
+import type { CertificateSource } from "../../core/objects/certificate.ts";
+import type { Route } from "../../core/objects/ingress.ts";
+
+export type IngressStatus = {
+  Enabled: boolean;
+  /** Absent while ingress is disabled, and for users who are limited to some stacks. */
+  Settings?: IngressSettingsInfo;
+  Proxies: ProxyInfo[];
+  Routes: RouteInfo[];
+  /** Problems that affect all routes. */
+  Problems: string[];
+};
+
+export type IngressSettingsInfo = {
+  Image: string;
+  HTTPPort: number;
+  HTTPSPort: number;
+  ReloadGraceSeconds: number;
+  MaxOldWorkers: number;
+  AccessLog: boolean;
+  Constraints: string[];
+  ACME: false | { Email: string; Directory: string; CA?: string };
+};
+
+export type ProxyInfo = {
+  NodeID: string;
+  Hostname: string;
+  /**
+   * - `serving`: the proxy has the current settings and accepts connections.
+   * - `starting`: it is being started or replaced.
+   * - `failed`: it does not serve, and `Problem` has the reason.
+   * - `unavailable`: the node is down, drained or too old, so no proxy is expected.
+   */
+  State: "serving" | "starting" | "failed" | "unavailable";
+  Problem?: string;
+  HAProxyVersion?: string;
+  OldWorkers?: number;
+};
+
+export type RouteInfo = {
+  URL: string;
+  Host: string;
+  Path: string;
+  Service: string;
+  Stack?: string;
+  Port: number;
+  Protocol: Route["protocol"];
+  TLS: Route["tls"];
+  /** False while another service holds the route. */
+  IsActive: boolean;
+  ReadyTasks: number;
+  /** Absent if the route is inactive or has no TLS. */
+  Certificate?: { State: CertificateState; Source?: string; ExpiresAt?: string; Message: string };
+  Problems: string[];
+};
+
+export type CertificateInfo = {
+  Name: string;
+  /** Absent for a routed hostname for which nothing has been ordered or added. */
+  Source?: CertificateSource;
+  Hostnames: string[];
+  State: CertificateState;
+  /** The routed hostnames that depend on this certificate. */
+  UsedBy: string[];
+  Issuer?: string;
+  ExpiresAt?: string;
+  RenewsAt?: string;
+  /** True from the request for an order until it has succeeded or failed. */
+  IsOrdering: boolean;
+  /** The reason and the remedy, if the certificate is missing or needs attention. */
+  Problem?: string;
+};

@@ -1,0 +1,101 @@
+/** The API's responses about volumes, backups and operations. Types only, because the web console loads this file. */
+import type { Retention } from "../../core/objects/backup.ts";
+import type { NodeState } from "../../core/objects/node.ts";
+import type { Operation } from "../../core/objects/operation.ts";
+import type { VolumeStatus } from "../../core/objects/volume.ts";
+
+export type VolumeInfo = {
+  Name: string;
+  Node: { ID: string; Hostname: string; State: NodeState | "removed" };
+  Stack?: string;
+  Status: VolumeStatus;
+  Stale?: { Reason: "moved"; MovedTo: string } | { Reason: "incomplete" };
+  /** The slots of existing services that use the copy or have left it. A global service has slot 0. */
+  Users: { Service: string; Slot: number; HasLeft: boolean }[];
+  /** The names of some standalone containers that mount the copy. Only administrators receive them. */
+  Containers?: string[];
+  /** The disk usage. Absent if it is unknown. If `IsMeasuring` is set, it is an earlier result. */
+  SizeBytes?: number;
+  IsMeasuring?: true;
+  LastBackup?: { Time: string; SnapshotID: string };
+};
+
+export type VolumeList = { Volumes: VolumeInfo[]; Warnings: string[] };
+
+export type OperationInfo = {
+  ID: string;
+  Kind: string;
+  Title: string;
+  State: Operation["state"];
+  Message: string;
+  Progress?: { DoneBytes: number; TotalBytes?: number };
+  Stack?: string;
+  /** The service that a backup or restore belongs to. */
+  Service?: string;
+  /** The volumes that a move or deletion affects, or the new volume of a restore. */
+  Volumes?: string[];
+  /** The user who started the operation. Absent for a scheduled one. */
+  By?: string;
+  /** Set once a user has cancelled the operation, which may still be cleaning up. */
+  IsCancelled?: true;
+  CreatedAt: string;
+  UpdatedAt: string;
+};
+
+export type SnapshotInfo = {
+  ID: string;
+  Time: string;
+  /** `files`, `dump`, `before-restore` or `cluster`. */
+  Kind: string;
+  /** The slot number, or the hostname for a global service. Empty for the cluster state. */
+  Slot: string;
+  /** The hostname of the node on which the snapshot was taken. */
+  Node: string;
+  Volumes: string[];
+};
+
+/** `ID` is absent if `LostOnly` found nothing to restore. A dry run returns `Plan` instead. */
+export type RestoreResponse = { ID?: string; Plan?: RestorePreview; Problems: string[] };
+
+export type RestorePreview = {
+  /** The volumes that would be written. `From` is the slot's present node, if the slot would move. */
+  Slots: {
+    Slot: string;
+    SnapshotID: string;
+    Volumes: string[];
+    NodeID: string;
+    Node: string;
+    From?: string;
+  }[];
+  /** The tasks that would stop, such as `shop_db.1`. Those of other users' stacks are only counted. */
+  Tasks: string[];
+  OtherTasks: number;
+};
+
+/** The backup settings and latest results of one service. */
+export type ServiceBackupInfo = {
+  ServiceID: string;
+  Service: string;
+  Stack?: string;
+  Repository: string;
+  Schedule?: string;
+  Timezone: string;
+  Keep: Retention;
+  /** Whether the files are read while the task runs, or while it is stopped, or a dump is saved instead. */
+  Mode: "live" | "stop" | "dump";
+  /** The names of the volumes that a backup contains. */
+  Volumes: string[];
+  NextRun?: string;
+  LastSuccess?: string;
+  /** The latest failed backup among the retained operations. A later backup may have succeeded. */
+  LastFailure?: { Time: string; Message: string };
+};
+
+export type ClusterBackupInfo = {
+  Repository: string;
+  Schedule?: string;
+  Timezone: string;
+  Keep: Retention;
+  Image: string;
+  NextRun?: string;
+};
