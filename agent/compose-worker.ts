@@ -3,7 +3,7 @@
  * see spawn-workers.ts.
  */
 import { serveWorker } from "../core/threads/worker-server.ts";
-import { composeToModel } from "./stacks/compose/compose.ts";
-import type { ComposeInput, ComposeResult } from "./stacks/compose/model.ts";
+import { convertStack } from "./stacks/compose/inputs.ts";
+import type { ComposeInput, ConvertedStack } from "./stacks/compose/model.ts";
 
-serveWorker<ComposeInput, ComposeResult, never>((input) => composeToModel(input));
+serveWorker<ComposeInput, ConvertedStack, never>((input) => convertStack(input));

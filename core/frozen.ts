@@ -32,6 +32,7 @@ export const SEAL_CONTEXTS = {
   acmeAccountKey: "ACME account key",
   certificateKey: (certificateId: string) => `key of certificate ${certificateId}`,
   secret: (secretId: string) => `secret ${secretId}`,
+  stackInputs: (stackId: string) => `inputs of stack ${stackId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,
 
   // Encryption contexts for records on a manager's disk. These records are encrypted with that manager's own key.

@@ -120,6 +120,24 @@ function* resealCandidates(
       return { type: "update", table: "secret", id, ifVersion: version, set };
     };
   }
+  for (const { id, version, revisions } of view.stacks()) {
+    const isStale = (sealed?: string): sealed is string =>
+      sealed !== undefined && !vault.isCurrent(sealed);
+    if (!revisions.some(({ sealedInputs }) => isStale(sealedInputs))) continue;
+    yield () => {
+      const context = SEAL_CONTEXTS.stackInputs(id);
+      const resealed = revisions.map((revision) =>
+        isStale(revision.sealedInputs)
+          ? {
+              ...revision,
+              sealedInputs: vault.seal(context, vault.open(context, revision.sealedInputs)),
+            }
+          : revision,
+      );
+      const set = { revisions: resealed };
+      return { type: "update", table: "stack", id, ifVersion: version, set };
+    };
+  }
   for (const certificate of view.certificates()) {
     yield () => {
       const context = SEAL_CONTEXTS.certificateKey(certificate.id);

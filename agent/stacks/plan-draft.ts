@@ -13,11 +13,17 @@ import type { StoreAction } from "../../core/store/action.ts";
 import type { Vault } from "../sealing/vault.ts";
 import type { FieldChange } from "./diff.ts";
 import type { Scratch } from "./scratch.ts";
+import type { RevisionInputs } from "./stored-inputs.ts";
 
 export type StackDeployment = {
   name: string;
   files: StackRevision["files"];
   model: StackModel;
+  /** The inputs to store with the revision. For a rollback, they are those of the restored revision, still sealed. */
+  inputs?: RevisionInputs | string | undefined;
+  author?: string | undefined;
+  /** For an edit, the revision that it is based on. Only services that this revision declares are pruned. */
+  base?: StackRevision | undefined;
   /**
    * The base64 data of secrets and configs, by name. It is empty for a rollback, which reuses the existing secrets and
    * configs.

@@ -16,9 +16,13 @@ export function restoring({
   model,
   images,
   number,
-}: StackRevision): Pick<StackDeployment, "files" | "model" | "repeats" | "data" | "images"> {
+  sealedInputs: inputs,
+}: StackRevision): Pick<
+  StackDeployment,
+  "files" | "model" | "inputs" | "repeats" | "data" | "images"
+> {
   const data = { secrets: new Map(), configs: new Map() };
-  return { files, model, repeats: number, data, images: new Map(Object.entries(images)) };
+  return { files, model, inputs, repeats: number, data, images: new Map(Object.entries(images)) };
 }
 
 /**

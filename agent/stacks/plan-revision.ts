@@ -6,15 +6,17 @@ import {
   type Stack,
   type StackRevision,
   type Supervision,
+  withinLimits,
   withRevision,
 } from "../../core/objects/stack.ts";
 import { clusterLevel, DEPLOYMENTS_LEVEL, requireLevel } from "../../core/store/levels.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import { type Draft, propose } from "./plan-draft.ts";
+import { openInputs, sealInputs } from "./stored-inputs.ts";
 
 /** Returns the number of the revision that the deployment applies. Must run after the other steps of the plan. */
 export function planRevision(draft: Draft, view: ClusterView, stack: Stack | undefined): number {
-  const { files, model, repeats, rollbackOf } = draft.deployment;
+  const { files, model, repeats, rollbackOf, author } = draft.deployment;
   // Sort the images, because revisions are compared as JSON.
   const images = Object.fromEntries(
     [...draft.deployment.images].sort(([a], [b]) => (a < b ? -1 : 1)),
@@ -35,15 +37,54 @@ export function planRevision(draft: Draft, view: ClusterView, stack: Stack | und
     ...(repeats === undefined ? {} : { repeats }),
     ...(rollbackOf === undefined ? {} : { rollbackOf }),
     ...(supervision && { outcome: "deploying", supervision }),
+    ...(supervision && author !== undefined && { author }),
   };
   checkSize(draft.stack, next);
-  const revisions = withRevision(stack?.revisions ?? [], next);
+  const revisions = withRevision(stack?.revisions ?? [], withInputs(draft, view, next));
   if (stack) setRevisions(draft, stack, revisions);
   else {
     const object = { id: draft.stackId, spec: { Name: draft.stack }, revisions };
     propose(draft, { type: "create", table: "stack", object });
   }
   return (current?.number ?? 0) + 1;
+}
+
+/**
+ * Stores the inputs of a deployment that creates no revision, because the current revision may have none or older ones.
+ * This does not count as a change. Must run after planRevision().
+ */
+export function planInputsUpdate(draft: Draft, view: ClusterView, stack: Stack | undefined): void {
+  const { inputs } = draft.deployment;
+  const planned = draft.actions.find(
+    (action) => action.type === "update" && action.table === "stack",
+  );
+  const revisions = planned?.set.revisions ?? stack?.revisions ?? [];
+  const current = revisions.at(-1);
+  if (!stack || !current || current.number !== stack.revisions.at(-1)?.number) return;
+  if (typeof inputs !== "object") return;
+  if (Bun.deepEquals(openInputs(draft.tools.vault, stack.id, current), inputs)) return;
+  const updated = withInputs(draft, view, current);
+  if (updated === current) return;
+  const next = withinLimits(revisions.with(-1, updated));
+  if (planned) planned.set.revisions = next;
+  else setRevisions(draft, stack, next);
+}
+
+/** Returns the revision itself if it cannot store the deployment's inputs. */
+function withInputs<R extends Omit<StackRevision, "number">>(
+  { deployment: { inputs }, tools, stackId, warnings }: Draft,
+  view: ClusterView,
+  revision: R,
+): R {
+  if (inputs === undefined || clusterLevel(view) < DEPLOYMENTS_LEVEL) return revision;
+  const sealedInputs =
+    typeof inputs === "string" ? inputs : sealInputs(tools.vault, stackId, inputs);
+  const result = { ...revision, sealedInputs };
+  if (JSON.stringify(result).length <= STACK_LENGTH_MAX) return result;
+  warnings.push(
+    "the variables and env files are too large to store with the revision: an edit in the console will need them again",
+  );
+  return revision;
 }
 
 /** Returns undefined below the feature level from which every possible leader supervises deployments. */
@@ -68,7 +109,10 @@ function planRepetition(
   supervision: Supervision,
 ): void {
   const { failure, ...rest } = current;
-  const hasOtherSettings = current.supervision && !Bun.deepEquals(current.supervision, supervision);
+  const hasOtherSettings =
+    !draft.deployment.base &&
+    current.supervision &&
+    !Bun.deepEquals(current.supervision, supervision);
   if (draft.actions.length === 0 && !failure && !hasOtherSettings) return;
   if (failure) {
     draft.warnings.push(

@@ -42,8 +42,10 @@ import { type Draft, propose, addChange, ownershipConflict, taskCountText } from
 export function planRemovals(draft: Draft): void {
   if (!draft.deployment.prune) return;
   const desiredNames = new Set(draft.deployment.model.services.map(({ Name }) => Name));
+  const declared = draft.deployment.base?.model.services.map(({ Name }) => Name);
   for (const { id, spec } of draft.scratch.view.services()) {
     if (spec.Labels?.[STACK_LABEL] !== draft.stack || desiredNames.has(spec.Name)) continue;
+    if (declared && !declared.includes(spec.Name)) continue;
     propose(draft, { type: "remove", table: "service", id });
     const count = draft.scratch.view.tasksByService(id).filter(shouldRun).length;
     addChange(draft, {

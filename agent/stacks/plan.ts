@@ -18,6 +18,7 @@ import { validateName } from "../specs/validate/validate.ts";
 import type { PathUse } from "./compose/model.ts";
 import { withExistingData } from "./reuse-data.ts";
 import { createScratch } from "./scratch.ts";
+import { requireCurrentRevision } from "./stored-inputs.ts";
 import {
   type StackDeployment,
   type PlanTools,
@@ -27,7 +28,7 @@ import {
 import { finishCanaryPlan } from "./plan-canary.ts";
 import { planRemovals, planPortReleases } from "./plan-services.ts";
 import { planRollbackRemovals, planServiceWithRecovery } from "./plan-recovery.ts";
-import { planRevision } from "./plan-revision.ts";
+import { planInputsUpdate, planRevision } from "./plan-revision.ts";
 import { planStackNetwork, planData, listUnusedNetworks } from "./plan-resources.ts";
 import { validateStackRoutes } from "../specs/validate/routes.ts";
 
@@ -57,6 +58,8 @@ export function planStack(
   validateName(deployment.name);
   checkManagersSupportStacks(view);
   const existingStack = view.stackByName(deployment.name);
+  if (deployment.base)
+    requireCurrentRevision(deployment.name, existingStack, deployment.base.number);
   const draft: Draft = {
     scratch: createScratch(view, tools.nowMs),
     stack: deployment.name,
@@ -89,9 +92,11 @@ export function planStack(
   finishCanaryPlan(draft);
   listUnusedNetworks(draft, existingStack?.revisions.at(-1)?.model);
   const revision = planRevision(draft, view, existingStack);
+  const isChange = draft.actions.length > 0;
+  planInputsUpdate(draft, view, existingStack);
   return {
     changes: draft.changes,
-    isChange: draft.actions.length > 0,
+    isChange,
     revision,
     token: tokenOf(draft),
     warnings: draft.warnings,

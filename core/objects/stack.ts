@@ -36,8 +36,12 @@ export type StackRevision = {
   /** Revisions are numbered from 1, and numbers are never reused. */
   number: number;
   atMs: UnixMs;
-  /** The original Compose files, for display. */
+  /** The user who deployed the revision. Absent for an automatic rollback, and below feature level 3. */
+  author?: string;
+  /** The original Compose files. */
   files: { name: string; text: string }[];
+  /** The variables and referenced files, for edits (agent/stacks/stored-inputs.ts). Absent below feature level 3. */
+  sealedInputs?: string;
   model: StackModel;
   /** Each service's image, pinned to its digest at deployment, so that a rollback is unaffected by moved tags. */
   images: Record<string, string>;
@@ -89,18 +93,18 @@ export const STACK_LENGTH_MAX = 2 * 1024 * 1024;
 /** The size up to which the last good revision is kept. It leaves space for the services in a proposal of 4 MiB. */
 const LENGTH_WITH_GOOD_REVISION_MAX = 1.5 * STACK_LENGTH_MAX;
 
-/**
- * Appends a revision, which ends the supervision of the previous one. If the count or size limit is exceeded, drops the
- * oldest revisions except the last good one, which a rollback needs.
- */
+/** Appends a revision, which ends the supervision of the previous one. */
 export function withRevision(
   revisions: readonly StackRevision[],
   next: Omit<StackRevision, "number">,
 ): StackRevision[] {
-  const kept = [
-    ...revisions.map(superseded),
-    { ...next, number: (revisions.at(-1)?.number ?? 0) + 1 },
-  ];
+  const number = (revisions.at(-1)?.number ?? 0) + 1;
+  return withinLimits([...revisions.map(superseded), { ...next, number }]);
+}
+
+/** If the count or size limit is exceeded, drops the oldest revisions except the last good one, for a rollback. */
+export function withinLimits(revisions: readonly StackRevision[]): StackRevision[] {
+  const kept = [...revisions];
   const good = kept.slice(0, -1).findLast(isGood);
   let length = JSON.stringify(kept).length;
   for (const revision of kept.slice(0, -1)) {

@@ -45,6 +45,7 @@ const PINNED = {
   "SEAL_CONTEXTS.registryAuth": "registry credentials",
   "SEAL_CONTEXTS.secret": "secret $1",
   "SEAL_CONTEXTS.snapshotChunk": "piece $2 of snapshot $1",
+  "SEAL_CONTEXTS.stackInputs": "inputs of stack $1",
   "SEAL_CONTEXTS.stateRow": "$1 $2 $3",
   "SEAL_CONTEXTS.storageKeyFile": "the key of raft.db and state.db",
   "SEAL_CONTEXTS.unlockKey": "the unlock key",

@@ -40,10 +40,13 @@ export async function makePlan(
 ): Promise<StackPlan> {
   const { deps } = context;
   const resolved = images ?? (await imagesOf(context, name, desired, options));
+  // An edit cannot build, so it must learn of a new `build` while planning.
+  if (desired.base) requireBuilt(resolved);
   const authOf = authsOf(options);
   const deployment: StackDeployment = {
     ...desired,
     name,
+    author: currentCaller()?.name,
     prune: options.Prune,
     canaryTasks: options.Canary,
     images: resolved.images,

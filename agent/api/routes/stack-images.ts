@@ -45,6 +45,11 @@ export async function imagesOf(
     return desired.model.services.filter((spec) => {
       const before = view.serviceByName(spec.Name)?.spec;
       const current = before?.TaskTemplate.ContainerSpec.Image;
+      if (desired.keptImages?.has(spec.Name) && built.get(spec.Name) === undefined) {
+        const image = desired.keptImages.get(spec.Name);
+        if (image !== undefined) result.images.set(spec.Name, image);
+        return false;
+      }
       if (built.has(spec.Name)) {
         if (built.get(spec.Name) === undefined) result.unbuilt.push(spec.Name);
         const image = built.get(spec.Name) ?? current;

@@ -8,6 +8,7 @@ import type { StackDeployment } from "../../stacks/plan-draft.ts";
 import { decodeText, INVALID_ENCODING } from "../../host/text-file.ts";
 import { parseBody } from "../../specs/request/body.ts";
 import type { ApiContext } from "./context.ts";
+import { editedProject, keptImages, readBase } from "./stack-edit.ts";
 import { parseFlag } from "../../specs/request/go-values.ts";
 
 /**
@@ -55,6 +56,14 @@ const requestSchema = z.strictObject({
   /** The pinned references of the images that were built for this deployment, by service key. */
   BuiltImages: z.record(z.string(), z.string()).default({}),
 
+  /**
+   * Makes the request an edit of this revision, which must be the current one. The revision supplies the variables and
+   * referenced files that the request lacks, except the variables in `Unset`, and the digests of unchanged images.
+   */
+  Base: z
+    .strictObject({ Revision: z.int().positive(), Unset: z.array(z.string()).default([]) })
+    .optional(),
+
   /** `rollback`: if a service fails, the leader restores the last revision that converged. */
   OnFailure: z.enum(["keep", "rollback"]).default("keep"),
   /** How long all tasks must keep running before the deployment counts as converged. */
@@ -75,7 +84,10 @@ type StackRequest = z.output<typeof requestSchema>;
 export type RollbackRequestBody = z.input<typeof rollbackSchema>;
 /** The request body of PUT /shoal/v1/stacks/{name}, and of the route that previews that deployment. */
 export type StackRequestBody = z.input<typeof requestSchema>;
-export type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "repeats"> & {
+export type DesiredStack = Pick<
+  StackDeployment,
+  "files" | "model" | "data" | "repeats" | "inputs" | "base"
+> & {
   warnings: string[];
   /** By service name, the key of the service whose `build` produces its image: its own, or one with the same `image`. */
   builtBy?: Record<string, string>;
@@ -86,6 +98,8 @@ export type DesiredStack = Pick<StackDeployment, "files" | "model" | "data" | "r
    * their registries.
    */
   images?: ReadonlyMap<string, string>;
+  /** For an edit, the services that keep their image, with its pinned reference if it has one. */
+  keptImages?: ReadonlyMap<string, string | undefined>;
 };
 
 /**
@@ -105,7 +119,7 @@ export const DEPLOY_REQUEST = {
   requestBody: {
     required: true,
     description:
-      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds, Canary (number of tasks), Project (read the files as a Compose project) and BuiltImages (by service key). Other fields are rejected",
+      "A Compose file (application/yaml), or JSON with Files, Env, Contents (base64 contents of referenced files), Prune, ResolveImage, Token, RegistryAuth (by registry), OnFailure (keep or rollback), StableSeconds, TimeoutSeconds, Canary (number of tasks), Project (read the files as a Compose project), BuiltImages (by service key) and Base ({Revision, Unset}: edit the current revision, reusing its variables, referenced files and images). Other fields are rejected",
     content: { "application/yaml": {}, "application/json": { schema: { type: "object" } } },
   },
 };
@@ -143,15 +157,18 @@ export async function fromFiles(
   request: StackRequest,
 ): Promise<DesiredStack> {
   const files = request.Files.map(({ Name: name, Text: text }) => ({ name, text }));
-  const { Project } = request;
-  const { model, warnings, builtBy, paths } = await deps.readCompose({
+  const { Project, Base } = request;
+  const base = Base && (await deps.read((view) => readBase(view, deps.vault, stack, Base)));
+  const project = Project
+    ? { ...Project, Files: Project.Files ?? files.map(({ name }) => name) }
+    : base?.inputs.project && editedProject(base.inputs.project, request);
+  const { model, warnings, builtBy, paths, inputs } = await deps.readCompose({
     stack,
     files,
     env: request.Env,
     contents: request.Contents,
-    ...(Project
-      ? { project: { ...Project, Files: Project.Files ?? files.map(({ name }) => name) } }
-      : {}),
+    ...(project && { project }),
+    ...(base && { stored: base.stored }),
   });
   const withoutData = <T extends { Data: string }>({ Data: _data, ...rest }: T) => rest;
   const dataOf = (list: readonly { Name: string; Data: string }[]) =>
@@ -169,6 +186,8 @@ export async function fromFiles(
     warnings,
     builtBy,
     paths,
+    inputs: { ...inputs, ...(project && { project }), built: Object.keys(builtBy) },
+    ...(base && { base: base.revision, keptImages: keptImages(base, stored, builtBy) }),
   };
 }
 

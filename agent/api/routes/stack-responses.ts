@@ -88,6 +88,8 @@ export function details(view: ClusterView, stack: Stack): StackDetails {
 export type RevisionSummary = {
   Number: number;
   At: string;
+  /** Absent for an automatic rollback, and for revisions of older versions. */
+  Author?: string;
   Services: number;
   Repeats?: number;
   RollbackOf?: number;
@@ -103,6 +105,7 @@ export function summarizeRevision(revision: StackRevision): RevisionSummary {
   return {
     Number: number,
     At: goTime(atMs),
+    ...(revision.author === undefined ? {} : { Author: revision.author }),
     Services: model.services.length,
     ...(repeats === undefined ? {} : { Repeats: repeats }),
     ...(rollbackOf === undefined ? {} : { RollbackOf: rollbackOf }),

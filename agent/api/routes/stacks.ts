@@ -22,6 +22,7 @@ import {
   readRequest,
   fromFiles,
 } from "./stack-request.ts";
+import { describeInputs } from "./stack-edit.ts";
 import { makePlan, deploy, planAndPropose } from "./stack-deploy.ts";
 import { summarizeRevision, summary, details, filesOf, renderPlan } from "./stack-responses.ts";
 
@@ -74,15 +75,23 @@ export const STACK_ROUTES = [
       operationId: "getStackRevision",
       summary: "Get the Compose files of a revision and the specs derived from them",
       params: { number: { schema: { type: "integer" } } },
-      responses: { 200: "The revision's number, time, files and specs" },
+      query: {
+        inputs:
+          "1: add Inputs, the stored variables and referenced files without the data of secrets. Absent if the revision stores none",
+      },
+      responses: { 200: "The revision's number, time, author, files and specs" },
     },
     handler: async (c, { deps }) =>
       c.json(
         await deps.read((view) => {
           const stack = findStack(view, c.req.param("name"));
           const revision = findRevision(stack, c.req.param("number"));
+          const Inputs =
+            parseFlag("inputs", c.req.query("inputs")) &&
+            describeInputs(view, deps.vault, stack, revision);
           return {
             ...summarizeRevision(revision),
+            ...(Inputs && { Inputs }),
             Files: filesOf(revision.files),
             Model: revision.model,
           };
@@ -107,8 +116,9 @@ export const STACK_ROUTES = [
       const request = await readRequest(c);
       const desired = await fromFiles(context, name, request);
       const plan = await makePlan(context, name, desired, request);
-      // `shoal deploy` must learn of a refusal before it builds. Other plans stay readable for an admin to apply.
-      if (request.Project) await authorize(context, plan.actions);
+      // `shoal deploy` must learn of a refusal before it builds, and an editor before its review. Other plans stay
+      // readable for an admin to apply.
+      if (request.Project || request.Base) await authorize(context, plan.actions);
       return c.json(renderPlan(plan));
     },
   }),
@@ -150,6 +160,7 @@ export const STACK_ROUTES = [
       query: {
         revision: "Revision number (default: the latest earlier revision that converged)",
         plan: "1: show the changes without applying them",
+        token: "The token of a plan: fail unless the changes still match that plan",
       },
       requestBody: {
         required: false,
@@ -182,7 +193,7 @@ export const STACK_ROUTES = [
         ...body,
         Prune: true,
         ResolveImage: "changed",
-        Token: "",
+        Token: c.req.query("token") ?? "",
         OnFailure: "keep",
       } as const;
       const isPlan = parseFlag("plan", c.req.query("plan"));

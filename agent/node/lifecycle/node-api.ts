@@ -22,7 +22,7 @@ import type { ResolvConfs } from "../local/resolv-confs.ts";
 import type { EventLogEntry } from "../../event-log/entry.ts";
 import type { EventLog } from "../../event-log/event-log.ts";
 import type { LogDeps } from "../../logs/collect.ts";
-import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
+import type { ComposeInput, ConvertedStack } from "../../stacks/compose/model.ts";
 import type { Vault } from "../../sealing/vault.ts";
 import type { ClusterEvents } from "../../manager/cluster-events.ts";
 import type { SpecVersions } from "../../manager/spec-versions.ts";
@@ -243,7 +243,7 @@ export type ApiDeps = {
    * Parses Compose files in a separate thread.
    * @throws {ClusterError} in the cases described in local/compose-thread.ts.
    */
-  readCompose(input: ComposeInput): Promise<ComposeResult>;
+  readCompose(input: ComposeInput): Promise<ConvertedStack>;
   /** Encrypts secrets before they are stored (agent/sealing/vault.ts). On a worker node, the vault has no keys. */
   vault: Vault;
   /** The source of cluster events for `docker events`. It has no events on a worker. */

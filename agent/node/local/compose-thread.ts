@@ -5,7 +5,7 @@
  */
 import type { Worker } from "node:worker_threads";
 import { ClusterError } from "../../../core/errors.ts";
-import type { ComposeInput, ComposeResult } from "../../stacks/compose/model.ts";
+import type { ComposeInput, ConvertedStack } from "../../stacks/compose/model.ts";
 import { type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
 /** Parse timeout: twenty times what the largest allowed file needs. */
@@ -16,15 +16,15 @@ const WAITING_MAX = 20;
 
 export type ComposeThread = {
   /**
-   * Runs `composeToModel` in the thread, and passes on its errors.
+   * Runs `convertStack` in the thread, and passes on its errors.
    * @throws {ClusterError} with code `busy` if too many requests are queued, or `invalid-argument` if parsing times
    * out.
    */
-  read(input: ComposeInput): Promise<ComposeResult>;
+  read(input: ComposeInput): Promise<ConvertedStack>;
   close(): Promise<void>;
 };
 
-type Thread = { worker: Worker; client: WorkerClient<ComposeInput, ComposeResult, never> };
+type Thread = { worker: Worker; client: WorkerClient<ComposeInput, ConvertedStack, never> };
 
 export function createComposeThread(
   spawn: () => Worker,
@@ -48,7 +48,7 @@ export function createComposeThread(
     });
     return started;
   };
-  const readNow = async (input: ComposeInput): Promise<ComposeResult> => {
+  const readNow = async (input: ComposeInput): Promise<ConvertedStack> => {
     thread ??= startThread();
     try {
       return await thread.client.request(input, { timeoutMs: deadlineMs });

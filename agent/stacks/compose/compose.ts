@@ -42,9 +42,11 @@ const SERVICE_KEY = /^[a-zA-Z0-9._-]+$/;
  * @throws {ClusterError} with code `invalid-argument` if the files are invalid. The message has one line per problem,
  * with its position, key, value and remedy.
  */
-export function composeToModel(input: ComposeInput): ComposeResult {
+export function composeToModel(
+  input: ComposeInput,
+  lookups = { env: lookupIn(input.env), contents: lookupIn(input.contents) },
+): ComposeResult {
   const { stack, files, project } = input;
-  const lookups = { env: lookupIn(input.env), contents: lookupIn(input.contents) };
   const report = newReport(files);
   if (project) {
     checkInput(report, input);
@@ -55,10 +57,10 @@ export function composeToModel(input: ComposeInput): ComposeResult {
       files: project.Files,
       profiles: project.Profiles,
       text: (name) => texts.get(name),
-      path: lookupIn(project.Paths),
+      path: (path) => lookupIn(project.Paths)(path),
     }).result;
   }
-  const file = readFiles(report, input);
+  const file = readFiles(report, input, lookups.env);
   checkKeys(report, "file", file);
   const name = child(file, "name");
   if (name && readText(report, name) !== stack) {
@@ -148,13 +150,17 @@ function checkInput(report: Report, { files, env }: Pick<ComposeInput, "files" |
  * `report`.
  * @throws {ClusterError} with code `invalid-argument` if a file cannot be parsed.
  */
-function readFiles(report: Report, { files, env }: Pick<ComposeInput, "files" | "env">): Mapping {
+function readFiles(
+  report: Report,
+  { files, env }: Pick<ComposeInput, "files" | "env">,
+  lookup = lookupIn(env),
+): Mapping {
   checkInput(report, { files, env });
   const parsed = files.flatMap((file) => parseFile(report, file) ?? []);
   for (const file of parsed) checkServiceCount(report, child(file, "services"));
   throwProblems(report);
   const expanded = parsed.map((file) =>
-    canonicalFile(report, interpolateTree(report, lookupIn(env), file)),
+    canonicalFile(report, interpolateTree(report, lookup, file)),
   );
   return mergeFiles(report, expanded);
 }

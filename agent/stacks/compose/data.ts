@@ -68,7 +68,7 @@ export function readData(
 
 function readContents(
   { report, env, contents }: DataInputs,
-  kind: string,
+  kind: "secret" | "config",
   node: Node,
 ): Buffer | undefined {
   const sources = SOURCES.filter((source) => !isNull(child(node, source)));
@@ -97,12 +97,12 @@ function readContents(
   }
   if (source === "content") return Buffer.from(text);
   if (source === "environment") {
-    const variable = env(text);
+    const variable = env(text, kind);
     if (variable !== undefined) return Buffer.from(variable);
     reportInvalidValue(report, value, "the environment variable is not set");
     return undefined;
   }
-  const base64 = contents(text);
+  const base64 = contents(text, kind);
   if (base64 !== undefined) return Buffer.from(base64, "base64");
   reportInvalidValue(report, value, "the file does not exist, or the client did not send it");
   return undefined;

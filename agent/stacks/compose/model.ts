@@ -75,8 +75,11 @@ export type PathUse = {
   Secrets: string[];
 };
 
+/** What a variable or file is read for: the data of a secret or config, or (the default) text in a spec. */
+export type InputUse = "text" | "config" | "secret";
+
 /** Returns a value by name, or undefined. The client's implementations record which values the files need. */
-export type Lookup<T = string> = (name: string) => T | undefined;
+export type Lookup<T = string> = (name: string, use?: InputUse) => T | undefined;
 
 export function lookupIn<T>(values: Readonly<Record<string, T | undefined>>): Lookup<T> {
   return (name) => (Object.hasOwn(values, name) ? values[name] : undefined);
@@ -94,6 +97,22 @@ export type ComposeInput = {
   contents: Record<string, string>;
   /** If absent, the files are read as `docker stack deploy` reads them. */
   project?: ProjectInput;
+  /** For an edit: the inputs of the edited revision, with data in place of digests. `env` and `contents` come first. */
+  stored?: StackInputs;
+};
+
+/** Followed by the variable's name, this is stored in place of a value that no service uses (inputs.ts). */
+export const NOT_STORED = "value-not-stored-for-";
+
+/** The variables and referenced files that a conversion has read, by name or path. */
+export type StackInputs = {
+  variables: Record<string, string>;
+  /** The texts of the env and label files. */
+  envFiles: Record<string, string>;
+  /** These three hold digests of data that is stored in the stack's secrets and configs. */
+  secretVariables: Record<string, string>;
+  secretFiles: Record<string, string>;
+  configFiles: Record<string, string>;
 };
 
 export type ComposeResult = {
@@ -103,3 +122,5 @@ export type ComposeResult = {
   builtBy: Record<string, string>;
   paths: PathUse[];
 };
+
+export type ConvertedStack = ComposeResult & { inputs: StackInputs };

@@ -46,6 +46,11 @@ export function digestName(name: string, data: Buffer, templating: string | unde
   return `${name.slice(0, prefixLengthMax)}-${digestOf(dataWithName, templating)}`;
 }
 
+/** Returns the digest by which a revision's inputs refer to the data of a secret or config. */
+export function dataDigest(data: Uint8Array | string): string {
+  return createHash("sha256").update(data).digest("base64");
+}
+
 function digestOf(data: Uint8Array | string, templating?: string): string {
   const hash = createHash("sha256").update(data);
   if (templating) hash.update(`\0${templating}`);

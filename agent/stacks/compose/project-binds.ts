@@ -66,7 +66,7 @@ export function replaceProjectBinds(
     files.getOrInsertComputed(path, () => {
       const isSecret =
         SECRET_NAME.test(path) ||
-        Buffer.from(project.contents(path) ?? "", "base64").includes(PRIVATE_KEY);
+        Buffer.from(project.contents(path, "secret") ?? "", "base64").includes(PRIVATE_KEY);
       const declared = { section: isSecret ? "secrets" : "configs", key: pathKey(path) } as const;
       added[declared.section].set(declared.key, textsNode(origin, { file: path }));
       return declared;
@@ -173,7 +173,7 @@ function describeSources(
     if (!found || fileCount > PROJECT_FILES_MAX) {
       const problem = found
         ? `the bind mounts have more than ${PROJECT_FILES_MAX} files: copy them into the image with \`build\``
-        : `the client did not describe ${displayPath(path)}`;
+        : `the client did not describe ${displayPath(path)}: deploy the project with "shoal deploy"`;
       reportInvalidValue(report, bind.node, problem);
       continue;
     }

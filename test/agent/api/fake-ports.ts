@@ -10,7 +10,7 @@ import { openVault } from "../../../agent/sealing/vault.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
-import { composeToModel } from "../../../agent/stacks/compose/compose.ts";
+import { convertStack } from "../../../agent/stacks/compose/inputs.ts";
 import type { EventLogEntry } from "../../../agent/event-log/entry.ts";
 import { createResolvConfs } from "../../../agent/node/local/resolv-confs.ts";
 import type {
@@ -223,7 +223,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
     unlock: async (unlockKey) => {
       ports.calls.unlock.push(unlockKey);
     },
-    readCompose: async (input) => composeToModel(input),
+    readCompose: async (input) => convertStack(input),
     metrics: () => Promise.resolve("shoal_session_open 1\n"),
     reportBug: () => {},
     rotateDataKey: async () => {
