@@ -2,6 +2,7 @@
 /** Maps addresses to pages. */
 import type { Child } from "hono/jsx/dom";
 import { AlertsPage } from "./pages/alerts.tsx";
+import { NotificationsPage } from "./pages/notifications.tsx";
 
 import { EventsPage } from "./pages/events.tsx";
 import { HistoryPage } from "./pages/history.tsx";
@@ -39,6 +40,7 @@ const ROUTES = new Map<string, Route>(
   Object.entries({
     "": { show: () => <AlertsPage /> },
     alerts: { show: () => <AlertsPage /> },
+    notifications: { show: () => <NotificationsPage /> },
 
     // Cluster
     nodes: { hasHistory: true, show: () => <HostsPage /> },

@@ -2,13 +2,14 @@
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
 import type { ClusterApi } from "../../api-client.ts";
+import { ALERTS } from "./alerts.ts";
 import { type ActionHandler, nameField, parseBody } from "./area.ts";
 import { NODES } from "./nodes.ts";
 import { RESOURCES } from "./resources.ts";
 import { SERVICES } from "./services.ts";
 import { STACKS } from "./stacks.ts";
 
-export const AREAS = [NODES, RESOURCES, SERVICES, STACKS];
+export const AREAS = [ALERTS, NODES, RESOURCES, SERVICES, STACKS];
 
 const HANDLERS = new Map(AREAS.flatMap(({ actions }) => Object.entries<ActionHandler>(actions)));
 

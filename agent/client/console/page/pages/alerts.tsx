@@ -1,99 +1,63 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The start page: the alerts, most severe first. */
-import { useState } from "hono/jsx/dom";
-import { snapshotOfState, summaryOf } from "../../cluster-state.ts";
-import { type Alert, alertsOf } from "../../alerts.ts";
-import { Log } from "../widgets/log.tsx";
-import { ActionButton, Mark, useFirst } from "../ui/parts.tsx";
-import { ServiceList } from "./services.tsx";
-import { store } from "../ui/store.ts";
-import { Why } from "../widgets/why.tsx";
+/** The page that lists all alerts, and the checks that could not run. */
+import type { UnknownCheck } from "../../../../health/alert.ts";
+import { Card, Empty, href, LinkButton, Page, store, Table } from "../ui/index.ts";
+import { AlertList, subjectHref } from "../widgets/alerts.tsx";
 
-/** Number of alerts that start expanded. */
-const EXPANDED_COUNT = 2;
-const SHOWN = 50;
-const LOG_LINES = 8;
+const EXPANDED = 2;
 
-export function currentAlerts(): Alert[] {
-  return alertsOf(snapshotOfState(store), Date.now());
+/** True if the console is connected and every check has run. */
+export function isHealthKnown(): boolean {
+  return store.failure === "" && store.health?.unknown.length === 0;
 }
 
 export function AlertsPage() {
-  const alerts = currentAlerts();
-  const [shown, more] = useFirst(alerts, SHOWN);
-  const summary = summaryOf(snapshotOfState(store));
-  if (alerts.length === 0) {
-    return (
-      <section>
-        <h1>No alerts</h1>
-        <p class="quiet">{summary}.</p>
-        <UpdatesInProgress />
-      </section>
-    );
-  }
+  const { alerts = [], unknown = [] } = store.health ?? {};
   return (
-    <section>
-      <h1>{alerts.length === 1 ? "1 alert" : `${alerts.length} alerts`}</h1>
-      <p class="quiet">{summary}.</p>
-      <ol class="needs">
-        {shown.map((alert, index) => (
-          <AlertItem key={alert.id} alert={alert} isFirst={index < EXPANDED_COUNT} />
-        ))}
-      </ol>
-      {more}
-      <UpdatesInProgress />
-    </section>
-  );
-}
-
-/** Lists updates and rollbacks in progress. A paused update is shown as an alert instead. */
-function UpdatesInProgress() {
-  const services = [...store.services.values()].filter(({ update }) =>
-    ["updating", "rollback_started"].includes(update?.state ?? ""),
-  );
-  if (services.length === 0) return null;
-  return (
-    <>
-      <h2>In progress</h2>
-      <ServiceList services={services} />
-    </>
-  );
-}
-
-function AlertItem({ alert, isFirst }: { alert: Alert; isFirst: boolean }) {
-  const [isOpen, setOpen] = useState(isFirst);
-  const { severity, title, why, service, node, failedTask, help } = alert;
-  const details = service === undefined ? undefined : store.services.get(service);
-  return (
-    <li class={severity}>
-      <button type="button" class="head" aria-expanded={isOpen} onClick={() => setOpen(!isOpen)}>
-        <Mark severity={severity} />
-        <span>
-          <strong>{title}</strong>
-          <span class="reason">{why}</span>
-        </span>
-      </button>
-      {isOpen ? (
-        <div class="more">
-          {failedTask === undefined ? null : (
-            <Log kind="tasks" id={failedTask} tail={LOG_LINES} follow={false} />
+    <Page
+      title="Alerts"
+      description="Root causes come first, with their consequences under them."
+      actions={<LinkButton label="Notifications and silences" to={href("notifications")} />}
+    >
+      {alerts.length > 0 ? (
+        <AlertList alerts={alerts} expanded={EXPANDED} />
+      ) : (
+        <Card>
+          {isHealthKnown() ? (
+            <Empty title="No alerts">
+              Nodes, services, jobs, backups, disks and certificates passed their checks.
+            </Empty>
+          ) : (
+            <Empty title="No known alerts">
+              Some checks could not run, so there may be problems that are not shown.
+            </Empty>
           )}
-          {service === undefined ? null : <Why id={service} state={`${details?.running} ${why}`} />}
-          {help === undefined ? null : <p class="fix">{help}</p>}
-          <p class="links">
-            {service === undefined ? null : <a href={`#service/${service}`}>Service</a>}
-            {failedTask === undefined ? null : <a href={`#task/${failedTask}`}>Failed task</a>}
-            {node === undefined ? null : <a href={`#host/${node}`}>Host</a>}
-            {details?.canUndo ? (
-              <ActionButton
-                label="Roll back"
-                confirmation={`Roll ${details.name} back to its previous spec?`}
-                action={{ do: "undo", service: details.id }}
-              />
-            ) : null}
-          </p>
-        </div>
-      ) : null}
-    </li>
+        </Card>
+      )}
+      {unknown.length === 0 ? null : <UnknownChecks checks={unknown} />}
+    </Page>
+  );
+}
+
+function UnknownChecks({ checks }: { checks: readonly UnknownCheck[] }) {
+  return (
+    <Card title="Checks that could not run">
+      <Table
+        label="unknown checks"
+        rows={checks}
+        id={({ kinds, subject, reason }) => `${subject?.id} ${kinds.join()} ${reason}`}
+        pageSize={10}
+        columns={[
+          {
+            title: "Subject",
+            value: ({ subject }) => subject?.name ?? "Cluster",
+            cell: ({ subject }) =>
+              subject ? <a href={subjectHref(subject)}>{subject.name}</a> : "Cluster",
+          },
+          { title: "Reason", type: "text", value: ({ reason }) => reason },
+          { title: "Checks", type: "text", isMinor: true, value: ({ kinds }) => kinds.join(", ") },
+        ]}
+      />
+    </Card>
   );
 }
