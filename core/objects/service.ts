@@ -3,6 +3,7 @@ import type { Labels, Nanoseconds, ObjectMeta } from "./object-meta.ts";
 import type { SlotRecord } from "./stateful.ts";
 import type { TaskSpec } from "./task.ts";
 import type { BackupTimer } from "./backup.ts";
+import type { JobRun } from "./job-run.ts";
 import type { ServiceRouting } from "./ingress.ts";
 
 export type PortProtocol = "tcp" | "udp" | "sctp";
@@ -91,6 +92,8 @@ export type Service = ObjectMeta & {
   canary?: Canary;
   /** Jobs only. The API layer sets `iteration` to 0 at creation and increments it with each update of the spec. */
   jobStatus?: { iteration: number; lastExecutionAtMs: UnixMs };
+  /** Jobs only: the runs before the latest, newest first (placement/job-runs.ts). */
+  earlierRuns?: JobRun[];
   /** For stateful services: the node and IP addresses to which each replica is pinned, by slot number (stateful.ts). */
   slots?: Record<number, SlotRecord>;
   /** The position of the backup schedule, if the service has one. */

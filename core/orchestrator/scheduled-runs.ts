@@ -23,6 +23,7 @@ import { isTaskDead, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isDisconnected } from "../placement/disconnected-tasks.ts";
+import { archiveLatestRun } from "../placement/job-runs.ts";
 import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
@@ -59,7 +60,7 @@ export const planScheduledRuns: Planner = (input) => {
     if (startAtMs > nowMs) wakeAt(draft, startAtMs);
     else if (!isLeftToItsNodes(view, service)) {
       const jobStatus = { iteration: iteration + 1, lastExecutionAtMs: nowMs };
-      updateService(draft, service, { jobStatus });
+      updateService(draft, service, { jobStatus, ...archiveLatestRun(view, service, nowMs) });
       if (replacesRuns(service.spec)) stopStandbyRuns(draft, service);
     }
   }

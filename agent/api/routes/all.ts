@@ -14,6 +14,7 @@ import { IMAGE_ROUTES } from "./images.ts";
 import { INGRESS_ROUTES } from "./ingress.ts";
 import { INGRESS_CERTIFICATE_ROUTES } from "./ingress-certificates.ts";
 import { IMPORT_ROUTES } from "./import.ts";
+import { JOB_RUNS_ROUTE } from "./job-runs.ts";
 import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
@@ -51,6 +52,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...INGRESS_ROUTES,
   ...INGRESS_CERTIFICATE_ROUTES,
   ...IMPORT_ROUTES,
+  JOB_RUNS_ROUTE,
   ...LOG_ROUTES,
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,

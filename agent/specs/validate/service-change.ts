@@ -9,6 +9,7 @@ import { isJob, modeOf, type Service, type ServiceSpec } from "../../../core/obj
 import { STACK_LABEL } from "../../../core/objects/stack.ts";
 import { canaryProblem } from "../../../core/orchestrator/canary.ts";
 import { specChange, tracksConvergence } from "../../../core/orchestrator/spec-change.ts";
+import { archiveLatestRun } from "../../../core/placement/job-runs.ts";
 import type { StoreAction } from "../../../core/store/action.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
 import { openRegistryAuth, sealRegistryAuth, type Vault } from "../../sealing/vault.ts";
@@ -85,12 +86,14 @@ export function updateAction(
       `Cannot limit the update to a canary: ${problem}; ${remedy}`,
     );
   }
+  const run = nextRun(service, spec, options.nowMs);
+  const isNewRun = run.jobStatus && run.jobStatus.iteration !== service.jobStatus?.iteration;
   return {
     type: "update",
     table: "service",
     id: service.id,
     ifVersion,
-    set: { ...set, ...nextRun(service, spec, options.nowMs) },
+    set: { ...set, ...run, ...(isNewRun ? archiveLatestRun(view, service, options.nowMs) : {}) },
     unset,
   };
 }

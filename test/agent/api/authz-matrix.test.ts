@@ -57,7 +57,7 @@ const RULES: [Access, Kind, string[]][] = [
     [
       "GET /{services,tasks}/:id{,/logs}",
       "GET /shoal/v1/backups/:id/snapshots",
-      "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,operations/:id}",
+      "GET /shoal/v1/{tasks/:id/use,why/:id,services/:id/slots,services/:id/runs,operations/:id}",
     ],
   ],
   ["look", "claim", ["GET /shoal/v1/stacks/:id/logs"]],

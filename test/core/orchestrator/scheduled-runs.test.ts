@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { TaskState } from "../../../core/objects/task.ts";
 import { nextRunAtMs } from "../../../core/orchestrator/scheduled-runs.ts";
+import { EARLIER_RUNS_MAX } from "../../../core/placement/job-runs.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import {
   aNode,
@@ -57,6 +58,31 @@ describe("a cron job", () => {
     job.until(FIRST_MS + 2 * HOUR_MS + 60_000, nowMs);
     expect(job.run()).toEqual({ iteration: 3, lastExecutionAtMs: FIRST_MS + 2 * HOUR_MS });
     expect(states(job)).toEqual(["3 complete", "3 complete"]);
+  });
+
+  test("keeps a bounded history of its earlier runs", () => {
+    const job = hourly({ restart: { Condition: "none" } });
+    let nowMs = job.until(FIRST_MS + 60_000, START_MS);
+    expect(job.service().earlierRuns).toBeUndefined();
+    job.fates.end = "failed";
+    nowMs = job.until(FIRST_MS + HOUR_MS + 60_000, nowMs);
+    job.fates.end = "complete";
+    nowMs = job.until(FIRST_MS + 2 * HOUR_MS + 60_000, nowMs);
+    expect(job.service().earlierRuns).toMatchObject([
+      { iteration: 2, result: "failed", completedTasks: 0, failedTasks: 2 },
+      { iteration: 1, result: "succeeded", startedAtMs: FIRST_MS, completedTasks: 2 },
+    ]);
+    for (let hour = 3; hour < 25; hour++) nowMs = job.until(FIRST_MS + hour * HOUR_MS + 60_000, nowMs);
+    expect(job.service().earlierRuns).toHaveLength(EARLIER_RUNS_MAX);
+    expect(job.service().earlierRuns?.[0]?.iteration).toBe(24);
+  });
+
+  test("records a replaced run as stopped", () => {
+    const job = hourly({ labels: { "shoal.schedule.overlap": "replace" } }, "never");
+    job.until(FIRST_MS + HOUR_MS + 60_000, START_MS);
+    expect(job.service().earlierRuns).toMatchObject([
+      { iteration: 1, result: "stopped", endedAtMs: FIRST_MS + HOUR_MS },
+    ]);
   });
 
   test("runs on each node if it is a global job", () => {
