@@ -1,23 +1,50 @@
 /** The server's part of the service, task and job pages. */
 import { z } from "zod";
 import { ClusterError } from "../../../../core/errors.ts";
+import type { ServiceSpec } from "../../../../core/objects/service.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
+import { OUT_OF_SEQUENCE } from "../../../specs/request/problem.ts";
 import type { ClusterApi } from "../../api-client.ts";
-import type { ServiceAction } from "../messages/services.ts";
-import { action, type Area, nameField, updateSpec } from "./area.ts";
+import type { ServiceAction, UpdateResult } from "../messages/services.ts";
+import { action, type Area, nameField } from "./area.ts";
+import {
+  readEndedTasks,
+  readJobRuns,
+  readService,
+  readServiceDetails,
+  readServiceRoutes,
+  readTask,
+} from "./service-details.ts";
+import { resolveImage } from "./service-image.ts";
 
-type ServiceSpec = {
-  Mode: { Replicated?: { Replicas?: number } };
-  TaskTemplate: { ForceUpdate?: number; ContainerSpec?: { Image: string } };
-};
+const versionField = z.number().int().min(0);
+const imageField = z.string().trim().min(1).max(512);
 
-function updateService(
+/**
+ * Changes a service's spec. The API keeps the stored registry credentials. With `version`, the update fails if the spec
+ * has changed since that version.
+ */
+async function updateService(
   api: ClusterApi,
-  id: string,
+  { service, version }: { service: string; version?: number | undefined },
   change: (spec: ServiceSpec) => void,
   query = "",
-) {
-  return updateSpec(api, `/services/${encodeURIComponent(id)}`, change, query);
+): Promise<UpdateResult> {
+  const { Version, Spec } = await readService(api, service);
+  change(Spec);
+  const path = `/services/${encodeURIComponent(service)}/update?version=${version ?? Version.Index}${query}`;
+  try {
+    const response = await api.json(path, { method: "POST", body: Spec });
+    const { Warnings } = response as { Warnings?: string[] | null };
+    return Warnings?.length ? { warnings: Warnings } : {};
+  } catch (error) {
+    if (!(error instanceof ClusterError) || error.message !== OUT_OF_SEQUENCE) throw error;
+    throw new ClusterError(
+      "failed-precondition",
+      `Nothing was changed, because someone else has updated ${Spec.Name} in the meantime. Review its current configuration and try again`,
+      { cause: error },
+    );
+  }
 }
 
 export const SERVICES: Area<ServiceAction> = {
@@ -30,28 +57,47 @@ export const SERVICES: Area<ServiceAction> = {
       const nodes = (await api.json(`/shoal/v1/use?service=${id}`)) as NodeUsage[];
       return c.json({ tasks: nodes.flatMap(({ tasks }) => tasks) });
     });
+    const get = (path: string, read: (api: ClusterApi, id: string) => Promise<object>) =>
+      pages.get(path, async (c) => c.json(await read(api, c.req.param("id") ?? "")));
+    get("/services/:id", readServiceDetails);
+    get("/services/:id/routes", readServiceRoutes);
+    get("/services/:id/tasks", readEndedTasks);
+    get("/services/:id/runs", readJobRuns);
+    get("/tasks/:id", readTask);
   },
   actions: {
     scale: action({ service: nameField, replicas: z.number().int().min(0) }, (api, input) =>
-      updateService(api, input.service, ({ Mode }) => {
+      updateService(api, input, ({ Mode }) => {
         if (!Mode.Replicated) {
           throw new ClusterError("invalid-argument", "Only replicated services can be scaled");
         }
         Mode.Replicated.Replicas = input.replicas;
       }),
     ),
-    restart: action({ service: nameField }, (api, { service }) =>
-      updateService(api, service, ({ TaskTemplate }) => {
+    // This also starts a run of a job.
+    restart: action({ service: nameField }, (api, input) =>
+      updateService(api, input, ({ TaskTemplate }) => {
         TaskTemplate.ForceUpdate = (TaskTemplate.ForceUpdate ?? 0) + 1;
       }),
     ),
-    image: action({ service: nameField, image: nameField }, (api, { service, image }) =>
-      updateService(api, service, ({ TaskTemplate }) => {
-        if (TaskTemplate.ContainerSpec) TaskTemplate.ContainerSpec.Image = image;
-      }),
+    image: action({ service: nameField, image: imageField }, async (api, input) => {
+      const image = await resolveImage(api, input.image);
+      const result = await updateService(api, input, (spec) => image.apply(spec));
+      const warnings = [...image.warnings, ...(result.warnings ?? [])];
+      return warnings.length > 0 ? { warnings } : {};
+    }),
+    environment: action(
+      { service: nameField, version: versionField, variables: z.array(z.string()) },
+      (api, input) =>
+        updateService(api, input, ({ TaskTemplate }) => {
+          TaskTemplate.ContainerSpec.Env = input.variables;
+        }),
     ),
-    undo: action({ service: nameField }, (api, { service }) =>
-      updateService(api, service, () => undefined, "&rollback=previous"),
+    undo: action({ service: nameField, version: versionField.optional() }, (api, input) =>
+      updateService(api, input, () => undefined, "&rollback=previous"),
     ),
+    "remove-service": action({ service: nameField }, async (api, { service }) => {
+      await api.json(`/services/${encodeURIComponent(service)}`, { method: "DELETE" });
+    }),
   },
 };
