@@ -2,6 +2,7 @@
 import type { JobRun } from "../../../../core/objects/job-run.ts";
 import type { PortConfig, ServiceSpec } from "../../../../core/objects/service.ts";
 import type { OverviewTask } from "../../../specs/overview.ts";
+import type { UsageResponse } from "./nodes.ts";
 
 /** `version` is the version of the service that the user saw. The action fails if the spec has changed since. */
 export type ServiceAction =
@@ -15,6 +16,9 @@ export type ServiceAction =
 /** The result of an action that updates a service. */
 export type UpdateResult = { warnings?: string[] };
 
+type ChangedValue = { text: string; masked: string };
+export type SpecChange = { field: string; before?: ChangedValue; after?: ChangedValue };
+
 /** The response of `services/ID`. */
 export type ServiceDetails = {
   version: number;
@@ -23,10 +27,11 @@ export type ServiceDetails = {
   spec: ServiceSpec;
   /** `spec` with the defaults filled in. */
   effectiveSpec: ServiceSpec;
-  previousSpec?: ServiceSpec;
+  /** The differences from the previous spec. Absent if there is no previous spec. */
+  changes?: SpecChange[];
   /** The allocated ports. */
   ports: PortConfig[];
-  /** The names of the networks of both specs, by ID. A network that the user cannot read is absent. */
+  /** The names of the networks by ID. A network that the user cannot read is absent. */
   networkNames: Record<string, string>;
 };
 
@@ -48,3 +53,6 @@ export type EndedTasks = { tasks: TaskRecord[]; total: number };
 
 /** The response of `services/ID/runs`, newest first. `runs` is absent if the managers are too old to record them. */
 export type JobRuns = { runs?: JobRun[] };
+
+/** The response of `use/history?task=ID&task=ID`, by task ID. */
+export type TaskHistories = Record<string, UsageResponse>;

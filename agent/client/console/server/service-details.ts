@@ -11,8 +11,10 @@ import type {
   JobRuns,
   ServiceDetails,
   ServiceRoutes,
+  TaskHistories,
   TaskRecord,
 } from "../messages/services.ts";
+import { specChanges } from "./spec-changes.ts";
 
 const ENDED_TASKS_MAX = 500;
 
@@ -63,15 +65,16 @@ export async function readServiceDetails(api: ClusterApi, id: string): Promise<S
       return network ? [[networkId, (network as { Name: string }).Name] as const] : [];
     }),
   );
+  const networkNames = Object.fromEntries(names.flat());
   return {
     version: service.Version.Index,
     createdAtMs: Date.parse(service.CreatedAt),
     updatedAtMs: Date.parse(service.UpdatedAt),
     spec: Spec,
     effectiveSpec: effective.Spec,
-    ...(PreviousSpec ? { previousSpec: PreviousSpec } : {}),
+    ...(PreviousSpec ? { changes: specChanges(PreviousSpec, Spec, networkNames) } : {}),
     ports: service.Endpoint?.Ports ?? [],
-    networkNames: Object.fromEntries(names.flat()),
+    networkNames,
   };
 }
 
@@ -115,6 +118,14 @@ export async function readTask(api: ClusterApi, id: string): Promise<{ task?: Ta
 export async function readJobRuns(api: ClusterApi, id: string): Promise<JobRuns> {
   const runs = await readIfVisible(api, `/shoal/v1/services/${encodeURIComponent(id)}/runs`);
   return runs ? { runs: runs as JobRun[] } : {};
+}
+
+export async function readTaskHistories(api: ClusterApi, ids: string[]): Promise<TaskHistories> {
+  const histories = ids.map(async (id) => {
+    const usage = await readIfVisible(api, `/shoal/v1/tasks/${encodeURIComponent(id)}/use`);
+    return [id, usage ?? { past: [], problem: "the task no longer exists" }] as const;
+  });
+  return Object.fromEntries(await Promise.all(histories)) as TaskHistories;
 }
 
 function recordOf(task: ApiTask): TaskRecord {

@@ -6,7 +6,7 @@ import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import { OUT_OF_SEQUENCE } from "../../../specs/request/problem.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type { ServiceAction, UpdateResult } from "../messages/services.ts";
-import { action, type Area, nameField } from "./area.ts";
+import { action, type Area, nameField, parseBody } from "./area.ts";
 import {
   readEndedTasks,
   readJobRuns,
@@ -14,9 +14,11 @@ import {
   readServiceDetails,
   readServiceRoutes,
   readTask,
+  readTaskHistories,
 } from "./service-details.ts";
 import { resolveImage } from "./service-image.ts";
 
+const HISTORIES_MAX = 16;
 const versionField = z.number().int().min(0);
 const imageField = z.string().trim().min(1).max(512);
 
@@ -56,6 +58,10 @@ export const SERVICES: Area<ServiceAction> = {
       const id = encodeURIComponent(c.req.param("id"));
       const nodes = (await api.json(`/shoal/v1/use?service=${id}`)) as NodeUsage[];
       return c.json({ tasks: nodes.flatMap(({ tasks }) => tasks) });
+    });
+    pages.get("/use/history", async (c) => {
+      const ids = parseBody(z.array(nameField).max(HISTORIES_MAX), c.req.queries("task") ?? []);
+      return c.json(await readTaskHistories(api, ids));
     });
     const get = (path: string, read: (api: ClusterApi, id: string) => Promise<object>) =>
       pages.get(path, async (c) => c.json(await read(api, c.req.param("id") ?? "")));

@@ -1,0 +1,65 @@
+/**
+ * Masks values that look like credentials, so that a shared screen does not show them. This is a guess and not access
+ * control: every role may read a service's spec. Pure, because it also runs in the browser.
+ */
+export const MASK = "••••••••";
+
+const CREDENTIAL_NAME =
+  /passw|passphrase|secret|token|credential|(?:api|access|private)[_.-]?key|(?:^|[_.-])(?:pass|pwd?|key|auth|authorization|dsn|salt)$/i;
+/** A name such as `DB_PASSWORD_FILE` holds the location of a credential. */
+const LOCATION_NAME = /[_.-](?:file|path|dir)$/i;
+const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
+/** The first group of each pattern is the text before the credential. Repetitions are bounded to keep the cost linear. */
+const EMBEDDED = [
+  /(:\/\/[^\s/:@]{0,128}:)\S{1,256}(?=@)/g,
+  /((?:pass|passwd|password|pwd|secret|token|key)["']?[=:] ?)(?:"[^"]{0,512}"|'[^']{0,512}'|[^\s&;]+)/gi,
+  /((?:^|\s)--[\w-]{0,40}(?:pass|password|secret|token) +)\S+/gi,
+  /(\bBearer +)[^\s"']+/g,
+  /(-----BEGIN [A-Z ]{0,20}PRIVATE KEY-----)[^]+/g,
+];
+/** The spec fields whose keys the user chooses. */
+const NAMED_VALUES = new Set(["Labels", "Options", "DriverOpts"]);
+
+function maskText(text: string): string {
+  return EMBEDDED.reduce((masked, pattern) => masked.replace(pattern, `$1${MASK}`), text);
+}
+
+export function maskValue(name: string, value: string): string {
+  const isCredential = value !== "" && CREDENTIAL_NAME.test(name) && !LOCATION_NAME.test(name);
+  return isCredential ? MASK : maskText(value);
+}
+
+/** Splits `NAME=value`. A variable without `=` has no value, which differs from an empty value. */
+export function splitVariable(variable: string): { name: string; value: string | undefined } {
+  const at = variable.indexOf("=");
+  return at === -1
+    ? { name: variable, value: undefined }
+    : { name: variable.slice(0, at), value: variable.slice(at + 1) };
+}
+
+/** Returns a copy of a spec, or of its part named `field`, with the credentials masked. */
+export function maskSpec<T>(value: T, field = ""): T {
+  return mask(value, field) as T;
+}
+
+function mask(value: unknown, field: string): unknown {
+  if (typeof value === "string") {
+    if (field.toLowerCase() !== "env") return field === "Image" ? value : maskText(value);
+    const variable = splitVariable(value);
+    return variable.value === undefined
+      ? value
+      : `${variable.name}=${maskValue(variable.name, variable.value)}`;
+  }
+  if (Array.isArray(value)) {
+    return value.map((item, index) =>
+      CREDENTIAL_FLAG.test(String(value[index - 1])) ? MASK : mask(item, field),
+    );
+  }
+  if (typeof value !== "object" || value === null) return value;
+  return Object.fromEntries(
+    Object.entries(value).map(([key, item]) => [
+      key,
+      NAMED_VALUES.has(field) && typeof item === "string" ? maskValue(key, item) : mask(item, key),
+    ]),
+  );
+}
