@@ -1,48 +1,82 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the progress of a rolling update, batch by batch, with the errors of tasks that are not running. */
+import type { Status } from "../../../../health/alert.ts";
+import { taskStatus } from "../../../../health/status.ts";
+import type { OverviewBatchTask, OverviewService } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
-import type { OverviewBatch, OverviewUpdate } from "../../../../specs/overview.ts";
-import { taskSeverity } from "../../severity.ts";
-import { ago, Mark } from "../ui/parts.tsx";
+import { Badge, Card, type Column, Facts, href, Meter, Notice, store, Table, Time } from "../ui/index.ts";
 
-export function Batches({ update }: { update: OverviewUpdate | undefined }) {
-  const batches = update?.batches ?? [];
-  if (batches.length === 0) return null;
-  return (
-    <>
-      <h2>{update?.state.startsWith("rollback") ? "Rollback progress" : "Update progress"}</h2>
-      <p>{update?.message}</p>
-      <ul class="rows batches">
-        {batches.map((batch) => (
-          <Batch key={String(batch.atMs)} batch={batch} />
-        ))}
-      </ul>
-    </>
-  );
+const STATUSES: Record<string, Status> = {
+  updating: { level: "progress", label: "Updating" },
+  paused: { level: "warning", label: "Paused" },
+  rollback_started: { level: "progress", label: "Rolling back" },
+  rollback_paused: { level: "warning", label: "Rollback paused" },
+};
+
+/** Returns undefined if the service has had no update, or its last update has completed. */
+export function updateStatus({ update, isCanary }: OverviewService): Status | undefined {
+  if (!update || update.state === "completed") return undefined;
+  const { state, message: detail, updated, total } = update;
+  // After a rollback, the tasks that were never replaced do not count as updated, so the counts would mislead.
+  if (state === "rollback_completed") return { level: "inactive", label: "Rolled back", detail };
+  const { level, label } = STATUSES[state] ?? { level: "unknown", label: state };
+  if (state.startsWith("rollback")) return { level, label, detail };
+  const name = isCanary && state === "updating" ? "Canary" : label;
+  return { level, label: `${name} ${updated} / ${total}`, detail };
 }
 
-function Batch({ batch: { atMs, count: all, tasks } }: { batch: OverviewBatch }) {
-  return (
-    <li>
-      <time class="quiet">{`${ago(atMs)} ago`}</time>
-      <ul>
-        {tasks.map(({ id, name, state, error }) => (
-          <li key={id}>
-            <Mark severity={taskSeverity({ state })} /> <a href={`#task/${id}`}>{name}</a>{" "}
-            {textOf(state, error)}
-          </li>
-        ))}
-        {all > tasks.length ? (
-          <li class="quiet">{`and ${count(all - tasks.length, "task")} more`}</li>
-        ) : null}
-      </ul>
-    </li>
-  );
-}
+type Row = OverviewBatchTask & { atMs: number };
 
-function textOf(state: string, error: string | undefined): string {
-  if (error === undefined) return state;
-  return state === "running"
-    ? `running; the previous task stopped: ${error}`
-    : `${state}: ${error}`;
+const COLUMNS: Column<Row>[] = [
+  {
+    title: "Status",
+    cell: (task) => (
+      <Badge {...taskStatus(task, store.nodes.get(store.tasks.get(task.id)?.nodeId ?? ""))} />
+    ),
+  },
+  { title: "Task", cell: ({ id, name }) => <a href={href("task", id)}>{name}</a> },
+  { title: "Batch started", isMinor: true, cell: ({ atMs }) => <Time atMs={atMs} /> },
+  {
+    title: "Error",
+    type: "text",
+    cell: ({ state, error }) =>
+      error !== undefined && state === "running" ? `The previous task stopped: ${error}` : error,
+  },
+];
+
+export function UpdateProgress({ service }: { service: OverviewService }) {
+  const { update, running, wanted, image } = service;
+  const status = updateStatus(service);
+  if (!update || !status) return null;
+  if (update.state === "rollback_completed") {
+    const isRecovered = running >= wanted;
+    return (
+      <Notice level={isRecovered ? "healthy" : "info"} title="Rollback completed">
+        {`The service is back on its earlier configuration, with image ${image}. Tasks running: ${running} of ${wanted}.`}
+      </Notice>
+    );
+  }
+  const { state, message, startedAtMs, updated, total, batches = [] } = update;
+  const isRollback = state.startsWith("rollback");
+  const rows = batches.flatMap(({ atMs, tasks }) => tasks.map((task) => ({ ...task, atMs })));
+  const omitted = batches.reduce((sum, batch) => sum + batch.count, 0) - rows.length;
+  const meter = (
+    <Meter share={Math.min(1, updated / Math.max(1, total))} text={`${updated} of ${total}`} />
+  );
+  return (
+    <Card title={isRollback ? "Rollback progress" : "Update progress"}>
+      <Facts
+        facts={[
+          ["State", <Badge {...status} />],
+          ["Updated tasks", isRollback ? undefined : meter],
+          ["Started", <Time atMs={startedAtMs} />],
+        ]}
+      />
+      <p class="quiet">{message}</p>
+      {rows.length === 0 ? null : (
+        <Table label="updated tasks" rows={rows} columns={COLUMNS} id={({ id }) => id} pageSize={10} />
+      )}
+      {omitted > 0 ? <p class="quiet">{`These batches have ${count(omitted, "more task")}.`}</p> : null}
+    </Card>
+  );
 }

@@ -1,49 +1,81 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
-import { useResponse } from "../ui/parts.tsx";
+import { count } from "../../cluster-state.ts";
+import { type Column, Loaded, Notice, Table, useResponse, useTicks } from "../ui/index.ts";
 
-/**
- * The fields of the GET /shoal/v1/why response that this component shows. The other fields appear elsewhere on the
- * page.
- */
+type Verdict = { hostname: string; reasons: { text: string; fix: string }[] };
+/** The fields of GET /shoal/v1/why that this component shows. The other fields appear elsewhere on the page. */
 type Report = {
   summary: string;
   notes: string[];
-  pending: {
-    tasks: string[];
-    reason: string;
-    nodes: { hostname: string; reasons: { text: string; fix: string }[] }[];
-  }[];
+  pending: { tasks: string[]; reason: string; nodes: Verdict[] }[];
 };
-const NODES_MAX = 5;
+type Obstacle = { text: string; fix: string; nodes: string[] };
+
+const NAMES_MAX = 3;
+const NOTES_MAX = 10;
+const GROUPS_MAX = 5;
+/** Some notes change without a change of state, such as the seconds until a restart. */
+const RELOAD_MS = 10_000;
+
+const COLUMNS: Column<Obstacle>[] = [
+  {
+    title: "Nodes",
+    type: "text",
+    cell: ({ nodes }) =>
+      nodes.slice(0, NAMES_MAX).join(", ") +
+      (nodes.length > NAMES_MAX ? ` and ${nodes.length - NAMES_MAX} more` : ""),
+  },
+  { title: "Obstacle", type: "text", cell: ({ text }) => text },
+  { title: "Suggested fix", type: "text", cell: ({ fix }) => fix },
+];
+
+/** Groups the nodes by the reason why they cannot run the task. The fix is that of a group's first node. */
+function obstaclesOf(verdicts: readonly Verdict[]): Obstacle[] {
+  const byText = new Map<string, Obstacle>();
+  for (const { hostname, reasons } of verdicts) {
+    for (const reason of reasons) {
+      const obstacle = byText.get(reason.text) ?? { ...reason, nodes: [] };
+      obstacle.nodes.push(hostname);
+      byText.set(reason.text, obstacle);
+    }
+  }
+  return [...byText.values()];
+}
 
 /** Shows the diagnosis of a service or task, and reloads it whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
-  const { response: report, problem } = useResponse<Report>(`why/${id}`, state);
-  if (!report) return <p class="quiet">{problem || "Loading…"}</p>;
-  return (
+  const tick = useTicks(RELOAD_MS);
+  const result = useResponse<Report>(`why/${encodeURIComponent(id)}`, `${state} ${tick}`);
+  const show = ({ summary, notes, pending }: Report) => (
     <div class="why">
-      <p>{report.summary}.</p>
-      {report.notes.map((note) => (
-        <p key={note}>{note}</p>
-      ))}
-      {report.pending.map((group) => (
-        <div key={group.reason}>
-          <p>{group.reason}</p>
-          <ul>
-            {group.nodes.slice(0, NODES_MAX).flatMap(({ hostname, reasons }) =>
-              reasons.map(({ text, fix }) => (
-                <li key={hostname + text}>
-                  <b>{hostname}</b> {text}. <span class="fix">{fix}</span>
-                </li>
-              )),
-            )}
-          </ul>
-          {group.nodes.length > NODES_MAX ? (
-            <p class="quiet">{`and ${group.nodes.length - NODES_MAX} more hosts`}</p>
+      <p>{summary}.</p>
+      {notes.length === 0 ? null : (
+        <ul>
+          {notes.slice(0, NOTES_MAX).map((note, index) => (
+            <li key={String(index)}>{note}</li>
+          ))}
+          {notes.length > NOTES_MAX ? <li>{count(notes.length - NOTES_MAX, "more note")}</li> : null}
+        </ul>
+      )}
+      {pending.slice(0, GROUPS_MAX).map(({ reason, nodes }, index) => (
+        <div class="why" key={String(index)}>
+          <Notice>{reason}</Notice>
+          {nodes.some(({ reasons }) => reasons.length > 0) ? (
+            <Table
+              label="scheduling obstacles"
+              rows={obstaclesOf(nodes)}
+              columns={COLUMNS}
+              id={({ text }) => text}
+              pageSize={5}
+            />
           ) : null}
         </div>
       ))}
+      {pending.length > GROUPS_MAX ? (
+        <p class="quiet">{`${count(pending.length - GROUPS_MAX, "more group")} of tasks cannot be scheduled.`}</p>
+      ) : null}
     </div>
   );
+  return <Loaded result={result} show={show} />;
 }
