@@ -72,7 +72,8 @@ describe("a cron job", () => {
       { iteration: 2, result: "failed", completedTasks: 0, failedTasks: 2 },
       { iteration: 1, result: "succeeded", startedAtMs: FIRST_MS, completedTasks: 2 },
     ]);
-    for (let hour = 3; hour < 25; hour++) nowMs = job.until(FIRST_MS + hour * HOUR_MS + 60_000, nowMs);
+    for (let hour = 3; hour < 25; hour++)
+      nowMs = job.until(FIRST_MS + hour * HOUR_MS + 60_000, nowMs);
     expect(job.service().earlierRuns).toHaveLength(EARLIER_RUNS_MAX);
     expect(job.service().earlierRuns?.[0]?.iteration).toBe(24);
   });

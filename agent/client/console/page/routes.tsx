@@ -11,9 +11,10 @@ import { HostPage } from "./pages/node.tsx";
 import { HostsPage } from "./pages/nodes.tsx";
 import { Timeline } from "./pages/timeline.tsx";
 
+import { JobsPage } from "./pages/jobs.tsx";
 import { ServicePage } from "./pages/service.tsx";
 import { ServicesPage } from "./pages/services.tsx";
-import { TaskPage } from "./pages/tasks.tsx";
+import { TaskPage } from "./pages/task.tsx";
 
 import { DeployPage } from "./pages/deploy.tsx";
 import { StackPage } from "./pages/stack.tsx";
@@ -50,8 +51,13 @@ const ROUTES = new Map<string, Route>(
 
     // Services
     services: { hasHistory: true, show: () => <ServicesPage /> },
-    service: { section: "services", hasHistory: true, show: (id) => <ServicePage id={id} /> },
-    task: { section: "services", show: (id) => <TaskPage id={id} /> },
+    service: {
+      section: "services",
+      hasHistory: true,
+      show: (id, tab) => <ServicePage id={id} tab={tab} />,
+    },
+    task: { section: "services", show: (id, tab) => <TaskPage id={id} tab={tab} /> },
+    jobs: { show: () => <JobsPage /> },
 
     // Stacks
     stack: { section: "stacks", hasHistory: true, show: (name) => <StackPage name={name} /> },

@@ -6,7 +6,22 @@ import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import type { Status } from "../../../../health/alert.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type { JobRuns } from "../../messages/services.ts";
-import { ActionButton, Badge, Card, type Column, durationText, Empty, Loaded, Notice, Page, store, Table, Time, useResponse, useTicks } from "../ui/index.ts";
+import {
+  ActionButton,
+  Badge,
+  Card,
+  type Column,
+  durationText,
+  Empty,
+  Loaded,
+  Notice,
+  Page,
+  store,
+  Table,
+  Time,
+  useResponse,
+  useTicks,
+} from "../ui/index.ts";
 import { Log } from "../widgets/log.tsx";
 import { isJob, SERVICE_COLUMNS, serviceSearchText } from "../widgets/service-table.tsx";
 
@@ -38,7 +53,8 @@ export function JobsPage() {
           sortBy="Name"
           empty={
             <Empty title="No jobs">
-              Create a service with <code>--mode replicated-job</code>. The label <code>shoal.schedule</code> makes it a cron job.
+              Create a service with <code>--mode replicated-job</code>. The label{" "}
+              <code>shoal.schedule</code> makes it a cron job.
             </Empty>
           }
         />
@@ -59,14 +75,18 @@ export function RunNowButton({ job: { id, name, running } }: { job: OverviewServ
       <p>The new run replaces the tasks and the logs of the last run.</p>
       {running > 0 ? (
         <Notice level="warning">
-          A run is in progress and will be stopped. The overlap policy applies only to scheduled runs.
+          A run is in progress and will be stopped. The overlap policy applies only to scheduled
+          runs.
         </Notice>
       ) : null}
     </ActionButton>
   );
 }
 
-export function jobFacts(job: OverviewService, spec: ServiceSpec | undefined): (readonly [string, Child])[] {
+export function jobFacts(
+  job: OverviewService,
+  spec: ServiceSpec | undefined,
+): (readonly [string, Child])[] {
   return [];
 }
 
@@ -78,7 +98,12 @@ const RUN_COLUMNS: Column<JobRun>[] = [
     type: "number",
     cell: ({ startedAtMs, endedAtMs = Date.now() }) => durationText(endedAtMs - startedAtMs),
   },
-  { title: "Completed tasks", type: "number", isMinor: true, cell: (run) => String(run.completedTasks) },
+  {
+    title: "Completed tasks",
+    type: "number",
+    isMinor: true,
+    cell: (run) => String(run.completedTasks),
+  },
   { title: "Failed tasks", type: "number", isMinor: true, cell: (run) => String(run.failedTasks) },
   { title: "Last error", type: "text", cell: ({ error }) => error },
 ];
@@ -108,7 +133,13 @@ export function JobHistory({ job: { id }, state }: { job: OverviewService; state
       </Card>
       {!result.response || runs?.length === 0 ? null : (
         <Card title="Logs of the latest run">
-          <Log key={String(runs?.[0]?.iteration)} kind="services" id={id} tail={LOG_LINES} follow={true} />
+          <Log
+            key={String(runs?.[0]?.iteration)}
+            kind="services"
+            id={id}
+            tail={LOG_LINES}
+            follow={true}
+          />
         </Card>
       )}
     </>

@@ -7,7 +7,7 @@ import { nodeSeverity, stateOf } from "../../severity.ts";
 import { Events } from "./events.tsx";
 import { ActionButton, Facts, Mark, useFirst } from "../ui/parts.tsx";
 import { store } from "../ui/store.ts";
-import { TaskList } from "./tasks.tsx";
+import { TaskTable } from "../widgets/task-table.tsx";
 import { UsageCharts, useUsage } from "../widgets/usage.tsx";
 
 const TASKS_SHOWN = 200;
@@ -140,7 +140,7 @@ export function HostPage({ id }: { id: string }) {
       <h2>Events</h2>
       <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
       <h2>Tasks</h2>
-      <TaskList tasks={shown} uses={usage.response?.tasks ?? []} isOfHost={true} />
+      <TaskTable tasks={shown} uses={usage.response?.tasks ?? []} hide="node" />
       {more}
     </section>
   );

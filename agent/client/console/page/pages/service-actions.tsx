@@ -7,8 +7,20 @@ import type { OverviewService } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
 import { maskValue, splitVariable } from "../../credentials.ts";
 import type { ServiceDetails, UpdateResult } from "../../messages/services.ts";
-import { ActionButton, ActionDialog, Button, Checkbox, DialogButton, href, KeyValueEditor, navigate, Notice, type Pair, pairsProblem, TextField } from "../ui/index.ts";
-import { PromoteButton } from "../widgets/plan.tsx";
+import {
+  ActionButton,
+  ActionDialog,
+  Button,
+  Checkbox,
+  DialogButton,
+  href,
+  KeyValueEditor,
+  navigate,
+  Notice,
+  type Pair,
+  pairsProblem,
+  TextField,
+} from "../ui/index.ts";
 import { isJob } from "../widgets/service-table.tsx";
 import { RunNowButton } from "./jobs.tsx";
 import { SpecChanges } from "./service-history.tsx";
@@ -32,12 +44,13 @@ export function ServiceActions(props: Subject & { onWarnings: (warnings: string[
     <DialogButton
       label={label}
       role={role}
-      dialog={(close) => <Form service={service} details={details} onDone={onDone} onClose={close} />}
+      dialog={(close) => (
+        <Form service={service} details={details} onDone={onDone} onClose={close} />
+      )}
     />
   );
   return (
     <>
-      {service.isCanary && stack !== undefined ? <PromoteButton stack={stack} /> : null}
       {service.mode === "replicated" ? button("Scale", "run", ScaleDialog) : null}
       {isJob(service) ? (
         <RunNowButton job={service} />
@@ -74,13 +87,18 @@ export function ServiceActions(props: Subject & { onWarnings: (warnings: string[
 }
 
 /** Says what happens to the tasks when their spec changes. */
-function Rollout({ service, details: { effectiveSpec }, isRollback }: Subject & { isRollback?: true }) {
+function Rollout({
+  service,
+  details: { effectiveSpec },
+  isRollback,
+}: Subject & { isRollback?: true }) {
   if (isJob(service)) {
     const isScheduled = effectiveSpec.Labels?.["shoal.schedule"] !== undefined;
     return <p>{isScheduled ? "The change applies from the next run." : "The job runs again."}</p>;
   }
   if (service.wanted === 0) return <p>The service has no tasks to replace.</p>;
-  const { Parallelism = 0, Order } = effectiveSpec[isRollback ? "RollbackConfig" : "UpdateConfig"] ?? {};
+  const { Parallelism = 0, Order } =
+    effectiveSpec[isRollback ? "RollbackConfig" : "UpdateConfig"] ?? {};
   const pace = Parallelism === 0 ? "all at once" : `${Parallelism} at a time`;
   const order =
     Order === "start-first"
@@ -200,7 +218,11 @@ function EnvironmentDialog({ service, details, onDone, onClose }: DialogProps) {
       title={`Edit the environment of ${name}`}
       label="Save"
       isWide={true}
-      action={isReady ? { do: "environment", service: id, version: details.version, variables } : undefined}
+      action={
+        isReady
+          ? { do: "environment", service: id, version: details.version, variables }
+          : undefined
+      }
       done={`Updating the environment of ${name}`}
       onDone={onDone}
       onClose={onClose}
@@ -237,7 +259,8 @@ function RollbackDialog({ service, details, onDone, onClose }: DialogProps) {
     >
       {update?.state.startsWith("rollback") ? (
         <Notice level="warning">
-          The last change was itself a rollback. Another rollback restores the spec that it replaced.
+          The last change was itself a rollback. Another rollback restores the spec that it
+          replaced.
         </Notice>
       ) : null}
       <SpecChanges changes={changes} isRollback={true} />

@@ -6,10 +6,26 @@ import type { ContainerSpec, TaskSpec } from "../../../../../core/objects/task.t
 import { sizeText } from "../../../../../core/size-text.ts";
 import { maskSpec, splitVariable } from "../../credentials.ts";
 import type { ServiceDetails } from "../../messages/services.ts";
-import { Button, Card, Checkbox, Code, type Column, Columns, Facts, href, may, Table, Tag } from "../ui/index.ts";
+import {
+  Button,
+  Card,
+  Checkbox,
+  Code,
+  type Column,
+  Columns,
+  Facts,
+  href,
+  may,
+  Table,
+  Tag,
+} from "../ui/index.ts";
 
 type Mount = { Type?: string; Source?: string; Target?: string; ReadOnly?: boolean };
-type FileReference = { SecretName?: string; ConfigName?: string; File?: { Name: string; Mode?: number } };
+type FileReference = {
+  SecretName?: string;
+  ConfigName?: string;
+  File?: { Name: string; Mode?: number };
+};
 
 export function ServiceConfiguration({ details }: { details: ServiceDetails }) {
   const [isRevealed, setRevealed] = useState(false);
@@ -19,7 +35,9 @@ export function ServiceConfiguration({ details }: { details: ServiceDetails }) {
   const spec = isRevealed ? details.effectiveSpec : masked;
   const template = spec.TaskTemplate;
   const container = template.ContainerSpec;
-  const reveal = <Checkbox label="Reveal credentials" isChecked={isRevealed} onChange={setRevealed} />;
+  const reveal = (
+    <Checkbox label="Reveal credentials" isChecked={isRevealed} onChange={setRevealed} />
+  );
   return (
     <>
       <Card title="Environment" actions={hasCredentials ? reveal : null}>
@@ -51,10 +69,18 @@ export function ServiceConfiguration({ details }: { details: ServiceDetails }) {
       </Card>
       <Card
         title="Raw spec"
-        actions={<Button label={isRawShown ? "Hide JSON" : "Show JSON"} onClick={() => setRawShown(!isRawShown)} />}
+        actions={
+          <Button
+            label={isRawShown ? "Hide JSON" : "Show JSON"}
+            onClick={() => setRawShown(!isRawShown)}
+          />
+        }
       >
         {isRawShown ? (
-          <Code label="Spec as JSON" text={JSON.stringify(isRevealed ? details.spec : maskSpec(details.spec), null, 2)} />
+          <Code
+            label="Spec as JSON"
+            text={JSON.stringify(isRevealed ? details.spec : maskSpec(details.spec), null, 2)}
+          />
         ) : null}
       </Card>
     </>
@@ -65,7 +91,11 @@ export function ServiceConfiguration({ details }: { details: ServiceDetails }) {
 function List<T>(props: { label: string; rows: readonly T[]; columns: readonly Column<T>[] }) {
   const ids = new Map(props.rows.map((row, index) => [row, String(index)]));
   return (
-    <Table {...props} id={(row) => ids.get(row) ?? ""} empty={<p class="quiet">{`No ${props.label}`}</p>} />
+    <Table
+      {...props}
+      id={(row) => ids.get(row) ?? ""}
+      empty={<p class="quiet">{`No ${props.label}`}</p>}
+    />
   );
 }
 
@@ -101,7 +131,9 @@ function commandText(words: readonly string[]): string {
 }
 
 function tags(values: readonly string[] | undefined): Child {
-  return values?.length ? values.map((value, index) => <Tag key={String(index)}>{value}</Tag>) : undefined;
+  return values?.length
+    ? values.map((value, index) => <Tag key={String(index)}>{value}</Tag>)
+    : undefined;
 }
 
 /** Formats a duration without rounding it. Zero means that the spec does not set it. */
@@ -171,7 +203,13 @@ function NetworksCard(props: { networks: readonly Attachment[]; names: Record<st
   );
 }
 
-function FilesCard({ kind, files }: { kind: "Secret" | "Config"; files: readonly FileReference[] }) {
+function FilesCard({
+  kind,
+  files,
+}: {
+  kind: "Secret" | "Config";
+  files: readonly FileReference[];
+}) {
   const page = `${kind.toLowerCase()}s`;
   const directory = kind === "Secret" ? "/run/secrets/" : "/";
   const columns: Column<FileReference>[] = [
@@ -179,7 +217,8 @@ function FilesCard({ kind, files }: { kind: "Secret" | "Config"; files: readonly
       title: kind,
       type: "text",
       // Only a deployer may list secrets and configs.
-      cell: ({ [`${kind}Name` as const]: name }) => (may("steer") ? <a href={href(page)}>{name}</a> : name),
+      cell: ({ [`${kind}Name` as const]: name }) =>
+        may("steer") ? <a href={href(page)}>{name}</a> : name,
     },
     {
       title: "Path",
@@ -216,7 +255,9 @@ function ResourcesCard({ resources }: { resources: TaskSpec["Resources"] }) {
 
 function PlacementCard({ placement = {} }: { placement: TaskSpec["Placement"] }) {
   const { Constraints, Preferences, MaxReplicas, Platforms } = placement;
-  const platforms = Platforms?.map(({ OS, Architecture }) => `${OS || "any"}/${Architecture || "any"}`);
+  const platforms = Platforms?.map(
+    ({ OS, Architecture }) => `${OS || "any"}/${Architecture || "any"}`,
+  );
   return (
     <Card title="Placement">
       <Facts

@@ -43,7 +43,11 @@ export function SpecChanges(props: { changes: readonly SpecChange[]; isRollback?
   );
 }
 
-export function ServiceHistory(props: { id: string; details: Result<ServiceDetails>; state: string }) {
+export function ServiceHistory(props: {
+  id: string;
+  details: Result<ServiceDetails>;
+  state: string;
+}) {
   const show = ({ changes }: ServiceDetails) =>
     changes ? (
       <SpecChanges changes={changes} />

@@ -39,7 +39,8 @@ export function ServiceMetrics({ service }: { service: OverviewService }) {
       </Card>
     );
   }
-  const total = usage.problem === "" ? sumOf(usage.response?.tasks ?? [], running.length) : undefined;
+  const total =
+    usage.problem === "" ? sumOf(usage.response?.tasks ?? [], running.length) : undefined;
   const show = (byTask: TaskHistories) => {
     const problems = shown.flatMap(({ id, name }) =>
       byTask[id]?.problem === undefined ? [] : [`${name}: ${byTask[id].problem}`],
@@ -70,7 +71,11 @@ export function ServiceMetrics({ service }: { service: OverviewService }) {
   const pager = (
     <>
       <span class="quiet">{`Tasks ${first + 1}–${end} of ${running.length}`}</span>
-      <Button label="Previous" isDisabled={first === 0} onClick={() => setFirst(first - TASKS_SHOWN)} />
+      <Button
+        label="Previous"
+        isDisabled={first === 0}
+        onClick={() => setFirst(first - TASKS_SHOWN)}
+      />
       <Button label="Next" isDisabled={end === running.length} onClick={() => setFirst(end)} />
     </>
   );

@@ -4,7 +4,22 @@ import { hasRouteLabels } from "../../../../../core/ingress/labels.ts";
 import type { PortConfig } from "../../../../../core/objects/service.ts";
 import type { OverviewService, OverviewTask } from "../../../../specs/overview.ts";
 import type { ServiceDetails, ServiceRoute, ServiceRoutes } from "../../messages/services.ts";
-import { Badge, Card, type Column, Columns, Empty, Facts, Loaded, Notice, type Result, statusRank, store, Table, Time, useEvery } from "../ui/index.ts";
+import {
+  Badge,
+  Card,
+  type Column,
+  Columns,
+  Empty,
+  Facts,
+  Loaded,
+  Notice,
+  type Result,
+  statusRank,
+  store,
+  Table,
+  Time,
+  useEvery,
+} from "../ui/index.ts";
 import { AlertsAbout } from "../widgets/alerts.tsx";
 import { isJob, StackLink } from "../widgets/service-table.tsx";
 import { NodeLink, statusOfTask, tasksOf } from "../widgets/task-table.tsx";
@@ -20,11 +35,17 @@ const MODES = {
   "global-job": "Global job",
 } as const;
 
-export function ServiceOverview(props: { service: OverviewService; details: Result<ServiceDetails>; state: string }) {
+export function ServiceOverview(props: {
+  service: OverviewService;
+  details: Result<ServiceDetails>;
+  state: string;
+}) {
   const { service, details, state } = props;
   const { id, running, wanted, stack } = service;
   const { spec, createdAtMs, updatedAtMs } = details.response ?? {};
-  const counts = isJob(service) ? jobFacts(service, spec) : [["Running tasks", `${running} of ${wanted}`] as const];
+  const counts = isJob(service)
+    ? jobFacts(service, spec)
+    : [["Running tasks", `${running} of ${wanted}`] as const];
   return (
     <>
       <AlertsAbout matches={(subject) => subject.id === id} />
@@ -76,7 +97,11 @@ const NODE_COLUMNS: Column<NodeTasks>[] = [
   { title: "Tasks", type: "number", value: ({ tasks }) => tasks.length },
 ];
 
-function PlacementCard({ service: { id, isStateful, localVolumes } }: { service: OverviewService }) {
+function PlacementCard({
+  service: { id, isStateful, localVolumes },
+}: {
+  service: OverviewService;
+}) {
   const byNode = Map.groupBy(tasksOf(id), ({ nodeId }) => nodeId);
   const volumes = localVolumes?.join(", ");
   return (
@@ -104,7 +129,10 @@ function PlacementCard({ service: { id, isStateful, localVolumes } }: { service:
 const PORT_COLUMNS: Column<PortConfig>[] = [
   { title: "Published port", cell: ({ PublishedPort }) => PublishedPort || "Chosen by the node" },
   { title: "Container port", cell: ({ TargetPort, Protocol }) => `${TargetPort}/${Protocol}` },
-  { title: "Open on", cell: ({ PublishMode }) => (PublishMode === "host" ? "Its nodes" : "All nodes") },
+  {
+    title: "Open on",
+    cell: ({ PublishMode }) => (PublishMode === "host" ? "Its nodes" : "All nodes"),
+  },
 ];
 
 const ROUTE_COLUMNS: Column<ServiceRoute>[] = [
@@ -129,7 +157,10 @@ const ROUTE_COLUMNS: Column<ServiceRoute>[] = [
 
 function Endpoints({ id, details: { ports, spec } }: { id: string; details: ServiceDetails }) {
   const hasRoutes = hasRouteLabels(spec.Labels);
-  const result = useEvery<ServiceRoutes>(hasRoutes ? `services/${id}/routes` : undefined, ROUTES_PERIOD_MS);
+  const result = useEvery<ServiceRoutes>(
+    hasRoutes ? `services/${id}/routes` : undefined,
+    ROUTES_PERIOD_MS,
+  );
   if (ports.length === 0 && !hasRoutes)
     return <Empty title="Not published">The service has no published ports or HTTP routes.</Empty>;
   const show = ({ isEnabled, routes }: ServiceRoutes) => (
@@ -139,13 +170,25 @@ function Endpoints({ id, details: { ports, spec } }: { id: string; details: Serv
           The routes are not served until an administrator runs <code>shoal ingress enable</code>.
         </Notice>
       )}
-      <Table label="routes" rows={routes} columns={ROUTE_COLUMNS} id={({ url }) => url} pageSize={10} />
+      <Table
+        label="routes"
+        rows={routes}
+        columns={ROUTE_COLUMNS}
+        id={({ url }) => url}
+        pageSize={10}
+      />
     </>
   );
   return (
     <>
       {ports.length === 0 ? null : (
-        <Table label="ports" rows={ports} columns={PORT_COLUMNS} id={(port) => JSON.stringify(port)} pageSize={10} />
+        <Table
+          label="ports"
+          rows={ports}
+          columns={PORT_COLUMNS}
+          id={(port) => JSON.stringify(port)}
+          pageSize={10}
+        />
       )}
       {hasRoutes ? <Loaded result={result} show={show} /> : null}
     </>

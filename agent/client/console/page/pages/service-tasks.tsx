@@ -5,13 +5,20 @@ import type { OverviewService } from "../../../../specs/overview.ts";
 import type { EndedTasks } from "../../messages/services.ts";
 import { Card, type Column, Empty, Loaded, Table, useEvery, useResponse } from "../ui/index.ts";
 import { isJob } from "../widgets/service-table.tsx";
-import { type NamedTask, TASK_COLUMNS, TaskTable, taskSearchText, tasksOf, withName } from "../widgets/task-table.tsx";
+import {
+  type NamedTask,
+  TASK_COLUMNS,
+  TaskTable,
+  taskSearchText,
+  tasksOf,
+  withName,
+} from "../widgets/task-table.tsx";
 
 const USAGE_PERIOD_MS = 5_000;
 
 const ENDED_COLUMNS: Column<NamedTask>[] = [
-  TASK_COLUMNS.status,
   TASK_COLUMNS.name,
+  TASK_COLUMNS.status,
   { ...TASK_COLUMNS.node, isMinor: true },
   { ...TASK_COLUMNS.since, title: "Ended" },
   { title: "Image", type: "code", isMinor: true, value: ({ image }) => image.replace(/@.*/, "") },
@@ -23,7 +30,10 @@ export function ServiceTasks({ service, state }: { service: OverviewService; sta
   const { id } = service;
   const live = tasksOf(id);
   const newestMs = live.reduce((max, { sinceMs }) => Math.max(max, sinceMs), 0);
-  const ended = useResponse<EndedTasks>(`services/${id}/tasks`, `${state} ${live.length} ${newestMs}`);
+  const ended = useResponse<EndedTasks>(
+    `services/${id}/tasks`,
+    `${state} ${live.length} ${newestMs}`,
+  );
   const usage = useEvery<{ tasks: TaskUsage[] }>(`use/services/${id}`, USAGE_PERIOD_MS);
   const endedIds = new Set(ended.response?.tasks.map((task) => task.id));
   const show = ({ tasks, total }: EndedTasks) => (

@@ -2,7 +2,19 @@
 /** The page of one service or job. */
 import { useState } from "hono/jsx/dom";
 import type { ServiceDetails } from "../../messages/services.ts";
-import { Button, Card, href, Loaded, NotFound, Notice, Page, store, Tabs, useResponse, useTicks } from "../ui/index.ts";
+import {
+  Button,
+  Card,
+  href,
+  Loaded,
+  NotFound,
+  Notice,
+  Page,
+  store,
+  Tabs,
+  useResponse,
+  useTicks,
+} from "../ui/index.ts";
 import { Log } from "../widgets/log.tsx";
 import { isJob, statusOfService } from "../widgets/service-table.tsx";
 import { ServiceActions } from "./service-actions.tsx";
@@ -63,7 +75,11 @@ export function ServicePage({ id, tab }: { id: string; tab: string }) {
       <Tabs
         path={["service", id]}
         current={tab}
-        tabs={Object.entries(tabs).map(([title, show]) => ({ id: title.toLowerCase(), title, show }))}
+        tabs={Object.entries(tabs).map(([title, show]) => ({
+          id: title.toLowerCase(),
+          title,
+          show,
+        }))}
       />
     </Page>
   );

@@ -3,7 +3,7 @@
 import { useState } from "hono/jsx/dom";
 import type { StackPlan, StackRevisions } from "../../messages/stacks.ts";
 import { ActionButton, ago, may, PlanLines, useResponse } from "../ui/parts.tsx";
-import { ServiceList } from "./services.tsx";
+import { ServiceTable } from "../widgets/service-table.tsx";
 import { ask, store } from "../ui/store.ts";
 
 export function StackPage({ name }: { name: string }) {
@@ -11,7 +11,7 @@ export function StackPage({ name }: { name: string }) {
   return (
     <section>
       <h1>{`Stack ${name}`}</h1>
-      <ServiceList services={services} />
+      <ServiceTable services={services} />
       {may("steer") ? (
         <p class="links">
           <a href={`#deploy/${encodeURIComponent(name)}`}>Edit Compose file</a>

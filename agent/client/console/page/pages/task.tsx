@@ -1,12 +1,33 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The page of one task, which may have ended. */
 import type { TaskRecord } from "../../messages/services.ts";
-import { Card, Empty, Facts, href, Loaded, may, NotFound, Notice, Page, store, Tabs, Time, useResponse } from "../ui/index.ts";
+import {
+  Card,
+  Empty,
+  Facts,
+  href,
+  Loaded,
+  may,
+  NotFound,
+  Notice,
+  Page,
+  store,
+  Tabs,
+  Time,
+  useResponse,
+} from "../ui/index.ts";
 import { TaskEvents } from "../widgets/events.tsx";
 import { Log } from "../widgets/log.tsx";
 import { shortImage } from "../widgets/service-table.tsx";
 import { Shell } from "../widgets/shell.tsx";
-import { type NamedTask, NodeLink, ServiceLink, statusOfTask, taskMessage, withName } from "../widgets/task-table.tsx";
+import {
+  type NamedTask,
+  NodeLink,
+  ServiceLink,
+  statusOfTask,
+  taskMessage,
+  withName,
+} from "../widgets/task-table.tsx";
 import { UsageCharts, useUsage } from "../widgets/usage.tsx";
 import { Why } from "../widgets/why.tsx";
 
@@ -112,7 +133,12 @@ function EventsOfTask({ task }: { task: NamedTask }) {
   const service = store.services.get(task.serviceId)?.name ?? "";
   return (
     <Card>
-      <TaskEvents slot={[task.name, service]} service={task.serviceId} node={task.nodeId} state={task.state} />
+      <TaskEvents
+        slot={[task.name, service]}
+        service={task.serviceId}
+        node={task.nodeId}
+        state={task.state}
+      />
     </Card>
   );
 }

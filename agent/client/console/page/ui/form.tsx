@@ -125,7 +125,8 @@ export function Checkbox(props: {
   );
 }
 
-export type Pair = { key: string; value: string };
+/** `placeholder` says what an empty value means. */
+export type Pair = { key: string; value: string; placeholder?: string };
 
 /** Returns why the pairs cannot be saved, or undefined. Rows that are completely empty are ignored. */
 export function pairsProblem(pairs: readonly Pair[]): string | undefined {
@@ -165,7 +166,7 @@ export function KeyValueEditor(props: {
             {/* An input element would drop the line breaks of a value. */}
             <textarea
               aria-label={`Value of ${name}`}
-              placeholder="Value"
+              placeholder={pair.placeholder ?? "Value"}
               rows={1}
               value={pair.value}
               onInput={(event: Event) =>

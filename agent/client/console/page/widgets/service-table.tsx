@@ -20,20 +20,24 @@ export function shortImage(image: string): string {
 }
 
 export function StackLink({ name }: { name: string | undefined }) {
-  return name === undefined ? <span class="quiet">–</span> : <a href={href("stack", name)}>{name}</a>;
+  return name === undefined ? (
+    <span class="quiet">–</span>
+  ) : (
+    <a href={href("stack", name)}>{name}</a>
+  );
 }
 
 export const SERVICE_COLUMNS = {
-  status: {
-    title: "Status",
-    value: (service) => statusRank(statusOfService(service)),
-    cell: (service) => <Badge {...statusOfService(service)} />,
-  },
   name: {
     title: "Name",
     type: "text",
     value: ({ name }) => name,
     cell: ({ id, name }) => <a href={href("service", id)}>{name}</a>,
+  },
+  status: {
+    title: "Status",
+    value: (service) => statusRank(statusOfService(service)),
+    cell: (service) => <Badge {...statusOfService(service)} />,
   },
   stack: {
     title: "Stack",

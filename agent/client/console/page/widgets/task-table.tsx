@@ -19,7 +19,10 @@ export function withName(task: TaskRecord): NamedTask {
   const service = store.services.get(task.serviceId);
   const node = store.nodes.get(task.nodeId ?? "")?.name ?? "?";
   if (!service) return { ...task, name: task.id };
-  return { ...task, name: `${service.name}.${service.mode.startsWith("global") ? node : task.slot}` };
+  return {
+    ...task,
+    name: `${service.name}.${service.mode.startsWith("global") ? node : task.slot}`,
+  };
 }
 
 export function tasksOf(serviceId: string): OverviewTask[] {
@@ -109,8 +112,8 @@ export function TaskTable(props: {
     },
   });
   const columns = [
-    status,
     name,
+    status,
     ...(hide === "service" ? [] : [service]),
     ...(hide === "node" ? [] : [node]),
     since,

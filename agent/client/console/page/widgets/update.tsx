@@ -4,7 +4,18 @@ import type { Status } from "../../../../health/alert.ts";
 import { taskStatus } from "../../../../health/status.ts";
 import type { OverviewBatchTask, OverviewService } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
-import { Badge, Card, type Column, Facts, href, Meter, Notice, store, Table, Time } from "../ui/index.ts";
+import {
+  Badge,
+  Card,
+  type Column,
+  Facts,
+  href,
+  Meter,
+  Notice,
+  store,
+  Table,
+  Time,
+} from "../ui/index.ts";
 
 const STATUSES: Record<string, Status> = {
   updating: { level: "progress", label: "Updating" },
@@ -14,27 +25,27 @@ const STATUSES: Record<string, Status> = {
 };
 
 /** Returns undefined if the service has had no update, or its last update has completed. */
-export function updateStatus({ update, isCanary }: OverviewService): Status | undefined {
+export function updateStatus({ update }: OverviewService): Status | undefined {
   if (!update || update.state === "completed") return undefined;
   const { state, message: detail, updated, total } = update;
   // After a rollback, the tasks that were never replaced do not count as updated, so the counts would mislead.
   if (state === "rollback_completed") return { level: "inactive", label: "Rolled back", detail };
   const { level, label } = STATUSES[state] ?? { level: "unknown", label: state };
   if (state.startsWith("rollback")) return { level, label, detail };
-  const name = isCanary && state === "updating" ? "Canary" : label;
+  const name = label;
   return { level, label: `${name} ${updated} / ${total}`, detail };
 }
 
 type Row = OverviewBatchTask & { atMs: number };
 
 const COLUMNS: Column<Row>[] = [
+  { title: "Task", cell: ({ id, name }) => <a href={href("task", id)}>{name}</a> },
   {
     title: "Status",
     cell: (task) => (
       <Badge {...taskStatus(task, store.nodes.get(store.tasks.get(task.id)?.nodeId ?? ""))} />
     ),
   },
-  { title: "Task", cell: ({ id, name }) => <a href={href("task", id)}>{name}</a> },
   { title: "Batch started", isMinor: true, cell: ({ atMs }) => <Time atMs={atMs} /> },
   {
     title: "Error",
@@ -74,9 +85,17 @@ export function UpdateProgress({ service }: { service: OverviewService }) {
       />
       <p class="quiet">{message}</p>
       {rows.length === 0 ? null : (
-        <Table label="updated tasks" rows={rows} columns={COLUMNS} id={({ id }) => id} pageSize={10} />
+        <Table
+          label="updated tasks"
+          rows={rows}
+          columns={COLUMNS}
+          id={({ id }) => id}
+          pageSize={10}
+        />
       )}
-      {omitted > 0 ? <p class="quiet">{`These batches have ${count(omitted, "more task")}.`}</p> : null}
+      {omitted > 0 ? (
+        <p class="quiet">{`These batches have ${count(omitted, "more task")}.`}</p>
+      ) : null}
     </Card>
   );
 }

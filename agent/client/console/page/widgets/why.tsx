@@ -55,7 +55,9 @@ export function Why({ id, state }: { id: string; state: string }) {
           {notes.slice(0, NOTES_MAX).map((note, index) => (
             <li key={String(index)}>{note}</li>
           ))}
-          {notes.length > NOTES_MAX ? <li>{count(notes.length - NOTES_MAX, "more note")}</li> : null}
+          {notes.length > NOTES_MAX ? (
+            <li>{count(notes.length - NOTES_MAX, "more note")}</li>
+          ) : null}
         </ul>
       )}
       {pending.slice(0, GROUPS_MAX).map(({ reason, nodes }, index) => (
