@@ -4,7 +4,7 @@ import type { JobRun } from "../../../../core/objects/job-run.ts";
 import type { PortConfig, ServiceSpec } from "../../../../core/objects/service.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
 import { isTaskDead, type TaskState } from "../../../../core/objects/task.ts";
-import type { IngressStatus } from "../../../ingress/status.ts";
+import type { IngressStatus } from "../../../specs/ingress.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import type {
   EndedTasks,
