@@ -31,6 +31,7 @@ export const SEAL_CONTEXTS = {
   backupKeys: "backup repository keys",
   acmeAccountKey: "ACME account key",
   certificateKey: (certificateId: string) => `key of certificate ${certificateId}`,
+  destinationEndpoint: (destinationId: string) => `endpoint of destination ${destinationId}`,
   secret: (secretId: string) => `secret ${secretId}`,
   stackInputs: (stackId: string) => `inputs of stack ${stackId}`,
   meshKey: (keyId: string) => `key ${keyId} of encrypted networks`,

@@ -2,13 +2,13 @@
  * Creates clients of the `acme-client` library, which signs the requests. Its HTTP transport is replaced, because that
  * has no timeout, cannot be cancelled, sleeps through `Retry-After`, and reports errors without their status and type.
  */
-import { getCACertificates } from "node:tls";
 import { Client } from "acme-client";
 import { z } from "zod";
 import { reasonOf } from "../../core/errors.ts";
 import type { AcmeSettings } from "../../core/objects/ingress.ts";
 import { parseJson } from "../../core/parse-json.ts";
 import { plainText } from "../host/plain-text.ts";
+import { trustedRoots } from "../host/trusted-roots.ts";
 
 const REQUEST_TIMEOUT_MS = 30_000;
 const RESPONSE_BYTES_MAX = 256 * 1024;
@@ -62,8 +62,7 @@ export function createAcmeClient(options: {
 }): AcmeClient {
   const { settings, signal, requestTimeoutMs = REQUEST_TIMEOUT_MS, ...account } = options;
   const client = new Client({ directoryUrl: settings.directoryUrl, ...account });
-  const roots = [...getCACertificates("default"), ...getCACertificates("system")];
-  const tls = { ca: [...new Set(roots), ...(settings.caPem ? [settings.caPem] : [])] };
+  const tls = { ca: [...trustedRoots(), ...(settings.caPem ? [settings.caPem] : [])] };
   let retryAfterMs: number | undefined;
 
   const send = async (url: string, method: string, data: unknown) => {

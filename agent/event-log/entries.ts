@@ -2,6 +2,7 @@
 import { EVENT_TEXTS } from "../../core/frozen.ts";
 import type { NodeId, UnixMs } from "../../core/ids.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
+import { describeMatch } from "../../core/objects/notification.ts";
 import type { Service } from "../../core/objects/service.ts";
 import { STACK_LABEL } from "../../core/objects/stack.ts";
 import { shownSlot, type Task } from "../../core/objects/task.ts";
@@ -166,6 +167,8 @@ export function createEntryBuilder(
     const { by } = change;
     if (change.table === "operation") return operationEntry(change);
     if (change.table === "certificate") return certificateEntry(change);
+    if (change.table === "destination") return destinationEntry(change);
+    if (change.table === "silence") return silenceEntry(change);
     if (change.table === "cluster" && by !== undefined) return clusterEntry(change.object, by);
     if (change.table !== "service" || change.kind !== "update") return undefined;
     // Log only updates that changed the service's spec. All other updates are internal bookkeeping by the managers.
@@ -196,6 +199,37 @@ function certificateEntry({
   const atMs = kind === "remove" ? Date.now() : updatedAtMs;
   if (text === undefined) return undefined;
   return { atMs, type: "certificate", id, name, text, stack, ...(by === undefined ? {} : { by }) };
+}
+
+/** Logs the changes that users make. The leader's own updates only record deliveries. */
+function destinationEntry({
+  kind,
+  object,
+  by,
+}: Extract<Change, { table: "destination" }>): EventLogEntry | undefined {
+  if (kind === "update" && by === undefined) return undefined;
+  const { id, name, type, updatedAtMs } = object;
+  const texts = {
+    create: `${EVENT_TEXTS.created} (${type})`,
+    update: "settings changed",
+    remove: EVENT_TEXTS.removed,
+  };
+  const atMs = kind === "remove" ? Date.now() : updatedAtMs;
+  const actor = by === undefined ? {} : { by };
+  return { atMs, type: "destination", id, name, text: texts[kind], stack: "", ...actor };
+}
+
+function silenceEntry({ kind, object, by }: Extract<Change, { table: "silence" }>): EventLogEntry {
+  const { id, createdAtMs, endsAtMs, comment, stack = "" } = object;
+  const entry = { type: "silence", id, name: describeMatch(object), stack };
+  const actor = by === undefined ? {} : { by };
+  if (kind !== "remove") {
+    const text = `silenced until ${new Date(endsAtMs).toISOString()}${comment ? `: ${comment}` : ""}`;
+    return { ...entry, atMs: createdAtMs, text, ...actor };
+  }
+  return by === undefined
+    ? { ...entry, atMs: endsAtMs, text: "expired" }
+    : { ...entry, atMs: Date.now(), text: EVENT_TEXTS.removed, by };
 }
 
 /**

@@ -177,19 +177,15 @@ function addChanges(
   }
 }
 
-type EventfulChange = Exclude<
-  Change,
-  { table: "task" | "cluster" | "attachment" | "volume" | "operation" | "image" | "certificate" }
->;
+const EVENTFUL_TABLES = ["node", "service", "network", "secret", "config", "stack"] as const;
+type EventfulChange = Extract<Change, { table: (typeof EVENTFUL_TABLES)[number] }>;
 
 /**
  * Returns true if changes to this type of object produce events. These are the types that have events in Swarm, plus
  * stacks.
  */
 function hasEvents(change: Change): change is EventfulChange {
-  return !["task", "cluster", "attachment", "volume", "operation", "image", "certificate"].includes(
-    change.table,
-  );
+  return EVENTFUL_TABLES.some((table) => table === change.table);
 }
 
 function describe(change: EventfulChange): TrackedObject {

@@ -147,6 +147,14 @@ function* resealCandidates(
       return updateCertificate(certificate, { ...(issued && { issued }), ...(order && { order }) });
     };
   }
+  for (const { id, version, sealedEndpoint } of view.destinations()) {
+    if (vault.isCurrent(sealedEndpoint)) continue;
+    yield () => {
+      const context = SEAL_CONTEXTS.destinationEndpoint(id);
+      const set = { sealedEndpoint: vault.seal(context, vault.open(context, sealedEndpoint)) };
+      return { type: "update", table: "destination", id, ifVersion: version, set };
+    };
+  }
   for (const { id, version, spec, previousSpec, lastConverged } of view.services()) {
     yield () => {
       const next = resealedService(vault, spec);

@@ -44,4 +44,5 @@ function* objectsOf(view: ClusterView): Generator<Row> {
   for (const object of view.volumes()) yield { table: "volume", object };
   for (const object of view.operations()) yield { table: "operation", object };
   for (const object of view.images()) yield { table: "image", object };
+  for (const object of view.silences()) yield { table: "silence", object };
 }

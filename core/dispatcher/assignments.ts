@@ -202,6 +202,8 @@ export function sharedKeysOf(
     case "operation":
     case "image":
     case "certificate":
+    case "destination":
+    case "silence":
       return [];
     default:
       return unreachable(change.table);

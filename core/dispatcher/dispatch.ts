@@ -392,6 +392,8 @@ function touchedNodes(
       case "operation":
       case "image":
       case "certificate":
+      case "destination":
+      case "silence":
         break;
       default:
         unreachable(change);

@@ -16,6 +16,7 @@ import type { Task, TaskStatus } from "../objects/task.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { ClusterImage } from "../objects/image.ts";
+import type { Destination, Silence } from "../objects/notification.ts";
 
 export type Tables = {
   cluster: Cluster;
@@ -31,6 +32,8 @@ export type Tables = {
   operation: Operation;
   image: ClusterImage;
   certificate: Certificate;
+  destination: Destination;
+  silence: Silence;
 };
 export type TableName = keyof Tables;
 

@@ -71,6 +71,8 @@ const REQUIRED_FIELDS: { [T in TableName]: readonly string[] } = {
   operation: ["details", "title", "state", "message", "locks", "fenced"],
   image: ["tags", "repository", "isKept", "architecture", "config", "layers", "copies", "usedAtMs"],
   certificate: ["source", "name", "names"],
+  destination: ["name", "type", "sealedEndpoint", "settings", "ledger"],
+  silence: ["endsAtMs"],
 };
 const METADATA_FIELDS: ReadonlySet<string> = new Set([
   "id",

@@ -90,6 +90,10 @@ export function claimsOf<T extends TableName>(table: T, object: Tables[T]): Clai
       return { exclusive: [], shared: [volumeNameClaim(row.object.name)] };
     case "certificate":
       return { exclusive: [`certificate/${row.object.source}/${row.object.name}`], shared: [] };
+    case "destination":
+      return { exclusive: [nameClaim(row.table, row.object.name)], shared: [] };
+    case "silence":
+      return { exclusive: [], shared: [] };
     case "image": {
       const { stack = "", tags } = row.object;
       return { exclusive: tags.map((tag) => `image-tag/${stack}/${tag}`), shared: [] };

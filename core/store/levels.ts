@@ -9,7 +9,7 @@
  * |---|---|---|
  * | 1 | 0.1.0 | The features of the first release, which has no feature levels |
  * | 2 | 0.2.0 | Exclusion of managers below the cluster's level; more than 4,095 nodes |
- * | 3 | unreleased | Attachment updates, standbys, volumes, operations, images, canaries, outages, `hasExited` |
+ * | 3 | unreleased | Attachment updates, standbys, canaries, outages, `hasExited`; the tables after `stack` |
  *
  * RPC features depend on the level that the peer announces in its hello, not on the cluster's level.
  */
@@ -54,6 +54,8 @@ export const DEPLOYMENTS_LEVEL = 3;
 export const REVOCATION_LEVEL = 3;
 /** From this feature level on, the cluster stores HTTP routes and certificates, and nodes configure the proxy. */
 export const INGRESS_LEVEL = 3;
+/** From this feature level on, the store has notification destinations and silences. */
+export const NOTIFICATIONS_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -29,6 +29,8 @@ export const TABLE_NAMES = [
   "operation",
   "image",
   "certificate",
+  "destination",
+  "silence",
 ] as const satisfies readonly TableName[];
 
 /** One object with the name of its table. */
@@ -152,6 +154,10 @@ export function createMemoryRows(): MemoryRows {
     images: () => readList(table("image").sorted),
     certificate: (id) => table("certificate").byId.get(id),
     certificates: () => readList(table("certificate").sorted),
+    destination: (id) => table("destination").byId.get(id),
+    destinations: () => readList(table("destination").sorted),
+    silence: (id) => table("silence").byId.get(id),
+    silences: () => readList(table("silence").sorted),
 
     get: (name, id) => table(name).byId.get(id),
     put,
@@ -221,6 +227,8 @@ function emptyTables(): { [T in TableName]: Table<T> } {
     operation: empty<"operation">(),
     image: empty<"image">(),
     certificate: empty<"certificate">(),
+    destination: empty<"destination">(),
+    silence: empty<"silence">(),
   };
 }
 

@@ -270,6 +270,8 @@ export function refuseRemoval(rows: RowStore, table: TableName, id: string): Ref
     case "operation":
     case "image":
     case "certificate":
+    case "destination":
+    case "silence":
       // A service can be removed while it still has tasks. The orchestrator then stops and removes them.
       return undefined;
     case "network":

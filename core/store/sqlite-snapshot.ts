@@ -92,6 +92,8 @@ export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body
     operation: view.operations(),
     image: view.images(),
     certificate: view.certificates(),
+    destination: view.destinations(),
+    silence: view.silences(),
   };
   for (const table of TABLE_NAMES) {
     for (const object of lists[table]) yield { table, body: JSON.stringify(object) };

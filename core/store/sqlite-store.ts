@@ -66,6 +66,8 @@ const SCHEMA = `
   CREATE TABLE IF NOT EXISTS operation (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS image (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE TABLE IF NOT EXISTS certificate (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE TABLE IF NOT EXISTS destination (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
+  CREATE TABLE IF NOT EXISTS silence (id TEXT PRIMARY KEY NOT NULL, version INTEGER NOT NULL, body TEXT NOT NULL, checksum INTEGER NOT NULL) STRICT;
   CREATE INDEX IF NOT EXISTS volume_name ON volume (name);
   CREATE INDEX IF NOT EXISTS network_name ON network (name);
   CREATE INDEX IF NOT EXISTS service_name ON service (name);
@@ -513,6 +515,8 @@ const COLUMNS: { [T in TableName]: readonly string[] } = {
   operation: ["id", "version"],
   image: ["id", "version"],
   certificate: ["id", "version"],
+  destination: ["id", "version"],
+  silence: ["id", "version"],
 };
 
 /** Returns a row's values for the lookup columns, in the order of COLUMNS. */
@@ -525,6 +529,8 @@ function columnsOf(row: Row, encoding: RowEncoding): (string | number | null)[] 
     case "operation":
     case "image":
     case "certificate":
+    case "destination":
+    case "silence":
       return [id, version];
     case "volume":
       return [id, encoding.nameOf(row.object.name), version];

@@ -87,6 +87,10 @@ export function createSqliteView(
     images: prepareList("image"),
     certificate: prepareGet("certificate", "id = ?"),
     certificates: prepareList("certificate"),
+    destination: prepareGet("destination", "id = ?"),
+    destinations: prepareList("destination"),
+    silence: prepareGet("silence", "id = ?"),
+    silences: prepareList("silence"),
   };
   return {
     at: (index) => ({

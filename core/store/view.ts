@@ -16,6 +16,7 @@ import type { Task } from "../objects/task.ts";
 import type { Operation } from "../objects/operation.ts";
 import type { Volume } from "../objects/volume.ts";
 import type { ClusterImage } from "../objects/image.ts";
+import type { Destination, Silence } from "../objects/notification.ts";
 
 export type ClusterView = {
   /** Index of the last applied entry that this view contains. */
@@ -56,6 +57,10 @@ export type ClusterView = {
   images(): readonly ClusterImage[];
   certificate(id: string): Certificate | undefined;
   certificates(): readonly Certificate[];
+  destination(id: string): Destination | undefined;
+  destinations(): readonly Destination[];
+  silence(id: string): Silence | undefined;
+  silences(): readonly Silence[];
 };
 
 /** The subset of the view that is needed to compute the status of a service's tasks. */

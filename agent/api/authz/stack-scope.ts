@@ -4,6 +4,7 @@
  * not reveal that they exist.
  */
 import type { Network } from "../../../core/objects/network.ts";
+import type { Silence } from "../../../core/objects/notification.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import type { Operation } from "../../../core/objects/operation.ts";
 import type { Service } from "../../../core/objects/service.ts";
@@ -51,6 +52,7 @@ export function scopedView(
     isInStackScope(spec.Labels?.[STACK_LABEL], stacks);
   const isTaskVisible = (task: Task) => isInStackScope(task.serviceLabels[STACK_LABEL], stacks);
   const isOperationVisible = ({ stack }: Operation) => isInStackScope(stack, stacks);
+  const isSilenceVisible = ({ stack }: Silence) => isInStackScope(stack, stacks);
   const isImageVisible = (image: ClusterImage) => isVisibleImage(image, stacks);
   const isNetworkVisible = ({ spec }: Network) => isVisibleNetwork(spec.Labels, stacks);
   const ifInScope = <T extends Parameters<typeof isInScope>[0]>(object?: T) =>
@@ -78,6 +80,8 @@ export function scopedView(
     operations: () => view.operations().filter(isOperationVisible),
     image: (id) => keepIf(isImageVisible)(view.image(id)),
     images: () => view.images().filter(isImageVisible),
+    silence: (id) => keepIf(isSilenceVisible)(view.silence(id)),
+    silences: () => view.silences().filter(isSilenceVisible),
   };
 }
 

@@ -42,6 +42,7 @@ const UNORDERED: ReadonlySet<string> = new Set([
   "CapabilityDrop",
   "Constraints",
 ]);
+const ADMIN_TABLES: ReadonlySet<TableName> = new Set(["cluster", "destination"]);
 const ACTION_VERBS: Record<StoreAction["type"], string> = {
   create: "creating",
   update: "updating",
@@ -88,8 +89,8 @@ export function authorizeActions(
       if (isAtLeast(caller.access, needed)) return;
       throw new ClusterError("forbidden", roleDeniedMessage(caller, `${action}${detail}`, needed));
     };
-    if (kind !== "change") requireRole("run");
-    else requireRole(table === "cluster" || type === "task-status" ? "all" : "steer");
+    if (kind !== "change" || table === "silence") requireRole("run");
+    else requireRole(ADMIN_TABLES.has(table) || type === "task-status" ? "all" : "steer");
     // An admin's "shoal import" creates the services that a record describes.
     if ([step.before, step.after].some((one) => one?.spec?.Labels?.[PHASE_LABEL] !== undefined)) {
       requireRole("all", ", which is a record of shoal import,");
@@ -182,14 +183,14 @@ function objectOf(view: ClusterView, table: TableName, id: string): ClusterObjec
   if (table === "service" || table === "network" || table === "secret" || table === "config") {
     return view[table](id);
   }
-  if (table === "volume" || table === "operation" || table === "image") {
+  if (table === "volume" || table === "operation" || table === "image" || table === "silence") {
     const object = view[table](id);
     return object && inStack(object);
   }
   return table === "stack" || table === "node" ? view[table](id) : undefined;
 }
 
-/** Volumes, operations and images have no spec. This gives them the stack label by which other objects are checked. */
+/** Gives an object without a spec, such as a volume, the stack label by which other objects are checked. */
 function inStack({ stack }: { stack?: string }): ClusterObject {
   return { spec: { Labels: stack === undefined ? {} : { [STACK_LABEL]: stack } } };
 }
@@ -270,7 +271,7 @@ function ownerProblem(scope: Scope, { table, name, before, after }: Step): strin
   if (!isInStackScope(stackOf(table, after), stacks)) {
     return `the ${table}'s label ${STACK_LABEL} must name one of your stacks`;
   }
-  const hasOwnName = !["stack", "volume", "operation", "image"].includes(table);
+  const hasOwnName = !["stack", "volume", "operation", "image", "silence"].includes(table);
   return before || !hasOwnName ? undefined : reservedNameProblem(scope, name);
 }
 

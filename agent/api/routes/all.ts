@@ -19,6 +19,7 @@ import { LOG_ROUTES } from "./logs.ts";
 import { MAINTENANCE_ROUTES } from "./maintenance.ts";
 import { NETWORK_ROUTES } from "./networks.ts";
 import { NODE_ROUTES } from "./nodes.ts";
+import { NOTIFICATION_ROUTES } from "./notifications.ts";
 import { OPERATION_ROUTES } from "./operations.ts";
 import { OVERVIEW_ROUTES } from "./overview.ts";
 import { RESUME_NODES_ROUTE } from "./resume-nodes.ts";
@@ -57,6 +58,7 @@ export const ALL_ROUTES: readonly ServedRoute[] = [
   ...MAINTENANCE_ROUTES,
   ...NETWORK_ROUTES,
   ...NODE_ROUTES,
+  ...NOTIFICATION_ROUTES,
   ...OPERATION_ROUTES,
   ...OVERVIEW_ROUTES,
   RESUME_NODES_ROUTE,

@@ -246,6 +246,15 @@ async function addObjects(cluster: FakeCluster, owner: Owner): Promise<void> {
     locks: [],
     fenced: [],
   });
+  cluster.ports.rows.put("silence", {
+    id: `${owner}_silence`,
+    version: 1,
+    createdAtMs: 1,
+    updatedAtMs: 1,
+    service: `${owner}_web`,
+    ...(owner === "loner" ? {} : { stack: owner }),
+    endsAtMs: Number.MAX_SAFE_INTEGER,
+  });
   const blob = { digest: `sha256:${container.id}`, size: 1 };
   cluster.ports.rows.put("image", {
     id: container.id,

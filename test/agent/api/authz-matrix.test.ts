@@ -48,6 +48,7 @@ const RULES: [Access, Kind, string[]][] = [
       "GET /{version,info,events,nodes,nodes/:id,services,tasks,networks,containers/json}",
       "GET /shoal/v1/{access,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
       "GET /shoal/v1/{backups,ingress}",
+      "GET /shoal/v1/silences",
       "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,images,volumes}",
     ],
   ],
@@ -68,6 +69,8 @@ const RULES: [Access, Kind, string[]][] = [
     "object",
     ["POST /services/:id/update", "POST /shoal/v1/services/:id/slots/:id/{stop,start}"],
   ],
+  ["run", "object", ["DELETE /shoal/v1/silences/:id"]],
+  ["run", "claim", ["POST /shoal/v1/silences"]],
   [
     "steer",
     "shared",
@@ -130,6 +133,9 @@ const RULES: [Access, Kind, string[]][] = [
       "GET,POST,DELETE /shoal/v1/revocations",
       "GET,POST,DELETE /shoal/v1/ingress/certificates",
       "POST /shoal/v1/ingress/certificates/renew",
+      "GET /shoal/v1/destinations",
+      "PUT,DELETE /shoal/v1/destinations/:id",
+      "POST /shoal/v1/destinations/:id/test",
       "POST /shoal/v1/cluster-backup/run",
       "POST /shoal/v1/import/{engine,secrets,group}",
       "POST /swarm/{init,join,leave,unlock,update}",
@@ -204,6 +210,7 @@ function parametersOf(path: string, owner: string): string[] {
     why: [`${owner}_web`],
     backups: [`${owner}_web`],
     operations: [`${owner}_operation`],
+    silences: [`${owner}_silence`],
     layers: [DIGEST],
     volumes: [`${owner}_old`],
     tasks: [`${owner}_task`],
@@ -259,6 +266,7 @@ function requestFor(route: string, owner: string): { path: string; body?: unknow
     "POST /shoal/v1/stacks/:id/plan": stackBody(),
     "POST /shoal/v1/services/:id/slots/:id": { Node: "node2", Force: true },
     "POST /shoal/v1/nodes/:id/retire": { DryRun: true },
+    "POST /shoal/v1/silences": { stack: owner, durationSeconds: 60 },
   };
   return method === "POST" || method === "PUT" ? { path, body: bodies[route] ?? {} } : { path };
 }

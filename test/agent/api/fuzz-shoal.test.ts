@@ -439,6 +439,33 @@ const hostile: (() => Call)[] = [
       asJson({ ACME: pick([true, { Email: oddName() }, { Email: "a@b.test", CA: oddName() }]) }),
     ]),
   }),
+  () => ({
+    method: "PUT",
+    path: `/shoal/v1/destinations/${pick(["ops", `x${oddName()}`])}`,
+    body: pick([
+      badText(),
+      asJson({ type: oddName(), url: "http://127.0.0.1:1/" }),
+      asJson({ type: "webhook", url: oddName() }),
+      asJson({ type: "webhook", url: "https://127.0.0.1:1/", ca: oddName() }),
+      asJson({ type: "slack", url: "http://127.0.0.1:1/", headers: { a: `${oddName()}\n` } }),
+      asJson({ type: "heartbeat", url: "http://127.0.0.1:1/", intervalSeconds: pick([0, 1e99]) }),
+    ]),
+  }),
+  () => ({ method: "POST", path: `/shoal/v1/destinations/x${oddName()}/test` }),
+  () => ({
+    method: "DELETE",
+    path: `/shoal/v1/${pick(["destinations", "silences"])}/x${oddName()}`,
+  }),
+  () => ({
+    method: "POST",
+    path: "/shoal/v1/silences",
+    body: pick([
+      badText(),
+      asJson({ durationSeconds: 60 }),
+      asJson({ kind: "node-down", durationSeconds: pick([0, -1, 1.5, 1e99, "1h"]) }),
+      asJson({ [pick(["kind", "node", "service", "stack"])]: `x${oddName()}`, durationSeconds: 1 }),
+    ]),
+  }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),

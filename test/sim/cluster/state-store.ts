@@ -141,6 +141,8 @@ function exportRows(rows: MemoryRows): Row[] {
     ...rows.operations().map(row("operation")),
     ...rows.images().map(row("image")),
     ...rows.certificates().map(row("certificate")),
+    ...rows.destinations().map(row("destination")),
+    ...rows.silences().map(row("silence")),
   ];
 }
 

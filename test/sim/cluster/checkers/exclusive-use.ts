@@ -62,6 +62,8 @@ function claimsOf(change: Change): string[] {
     case "operation":
     case "image":
     case "certificate":
+    case "destination":
+    case "silence":
       return [];
     default:
       return unreachable(change);
