@@ -1,4 +1,5 @@
 /** Describes volumes and operations, for the CLI and the web console. This file also runs in the browser. */
+import type { Retention } from "../../core/objects/backup.ts";
 import { sizeText } from "../../core/size-text.ts";
 import type { OperationInfo, VolumeInfo } from "../specs/volumes.ts";
 
@@ -28,4 +29,12 @@ export function progressText({ Progress }: OperationInfo): string | undefined {
   if (!Progress) return undefined;
   const total = Progress.TotalBytes === undefined ? "" : ` of ${sizeText(Progress.TotalBytes)}`;
   return `(${sizeText(Progress.DoneBytes)}${total})`;
+}
+
+export function retentionText(keep: Retention): string {
+  return (
+    Object.entries(keep)
+      .map(([period, count]) => `${period}=${count}`)
+      .join(",") || "all"
+  );
 }

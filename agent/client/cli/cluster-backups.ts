@@ -6,6 +6,7 @@ import { decodeKeys, repositoryEnv } from "../../backups/access.ts";
 import { fetchClusterState } from "../../backups/cluster-state.ts";
 import { shortId } from "../../backups/snapshot-tags.ts";
 import type { ApiClient } from "../api-client.ts";
+import { retentionText } from "../volume-text.ts";
 import { followOperation } from "./operations.ts";
 import { print, printJson } from "./print.ts";
 import { table, timeText } from "./table.ts";
@@ -63,13 +64,12 @@ export async function disableClusterBackup(api: ApiClient): Promise<void> {
 export async function showClusterBackup(api: ApiClient, flags: { json?: boolean }): Promise<void> {
   const info = (await api.json(PATH)) as ClusterBackupInfo;
   if (!flags.json) {
-    const keep = Object.entries(info.Keep).map(([period, count]) => `${period}=${count}`);
     print(`Repository: ${info.Repository}`);
     print(
       `Schedule:   ${info.Schedule === undefined ? "none" : `${info.Schedule} (${info.Timezone})`}`,
     );
     if (info.NextRun !== undefined) print(`Next run:   ${timeText(info.NextRun)}`);
-    print(`Keep:       ${keep.join(",") || "all"}\nImage:      ${info.Image}\n`);
+    print(`Keep:       ${retentionText(info.Keep)}\nImage:      ${info.Image}\n`);
   }
   const Snapshots = (await (await api.request(`${PATH}/snapshots`)).json()) as SnapshotInfo[];
   if (flags.json) printJson({ ...info, Snapshots });

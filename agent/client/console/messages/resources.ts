@@ -6,7 +6,7 @@ import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 export type ResourceAction =
   | { do: "back-up"; subject: string; isForced?: boolean }
   | { do: "back-up-cluster" }
-  | { do: "restore"; subject: string; snapshot: string; node: string; newVolume?: string }
+  | { do: "restore"; subject: string; snapshot: string; node?: string; newVolume?: string }
   | { do: "cancel-operation"; id: string }
   | { do: "remove-volume"; name: string; node: string; isForced: boolean }
   | { do: "create-data"; kind: DataKind; name: string; stack?: string; base64: string }

@@ -19,7 +19,11 @@ import { TaskPage } from "./pages/task.tsx";
 import { DeployPage } from "./pages/deploy.tsx";
 import { StackPage } from "./pages/stack.tsx";
 
+import { BackupsPage, ServiceBackupsPage } from "./pages/backups.tsx";
+import { ConfigPage, DataPage } from "./pages/data.tsx";
+import { RoutesPage } from "./pages/ingress.tsx";
 import { NetworkPage } from "./pages/network.tsx";
+import { VolumePage, VolumesPage } from "./pages/volumes.tsx";
 
 import { Button, Card, Empty, NotFound, Page, store, travelTo } from "./ui/index.ts";
 
@@ -64,7 +68,15 @@ const ROUTES = new Map<string, Route>(
     deploy: { section: "stacks", show: (name) => <DeployPage name={name} /> },
 
     // Resources
-    network: { show: () => <NetworkPage state={tenSeconds()} /> },
+    volumes: { show: () => <VolumesPage /> },
+    volume: { section: "volumes", show: (name) => <VolumePage name={name} /> },
+    backups: {
+      show: (name) => (name === "" ? <BackupsPage /> : <ServiceBackupsPage name={name} />),
+    },
+    secrets: { show: () => <DataPage kind="secret" /> },
+    configs: { show: (id) => (id === "" ? <DataPage kind="config" /> : <ConfigPage id={id} />) },
+    routes: { show: (tab) => <RoutesPage tab={tab} /> },
+    network: { show: () => <NetworkPage /> },
   } satisfies Record<string, Route>),
 );
 

@@ -26,7 +26,7 @@ const CLUSTER_BACKUP_PATH = "/shoal/v1/cluster-backup";
 /** A name or ID that becomes part of a path, in which ".." would select another route. */
 const refField = z.string().regex(/^\w[\w.-]{0,254}$/, "expected a name or ID");
 const kindField = z.enum(["secret", "config"]);
-const restoreFields = { subject: refField, snapshot: refField, newVolume: nameField.optional() };
+const restoreFields = { subject: refField, snapshot: refField };
 
 export const RESOURCES: Area<ResourceAction> = {
   routes: (pages, api) => {
@@ -53,8 +53,8 @@ export const RESOURCES: Area<ResourceAction> = {
     get("/backups", {}, () => readRecent(api, "/shoal/v1/backups", "back up volumes"));
     get("/backups/cluster", {}, () => readClusterBackup(api));
     get("/backups/snapshots", { subject: refField }, ({ subject }) => fetchSnapshots(api, subject));
-    get("/backups/restore-plan", restoreFields, async ({ subject, snapshot, newVolume }) => {
-      const body = { Snapshot: snapshot, As: newVolume, DryRun: true };
+    get("/backups/restore-plan", restoreFields, async ({ subject, snapshot }) => {
+      const body = { Snapshot: snapshot, DryRun: true };
       return (await requestRestore(api, subject, body)).Plan;
     });
     get("/data", { kind: kindField }, ({ kind }) => listData(api, kind));
@@ -86,7 +86,7 @@ export const RESOURCES: Area<ResourceAction> = {
     }),
     // The node is that of the confirmed plan, so that the restore fails instead of choosing another one.
     restore: action(
-      { ...restoreFields, node: refField },
+      { ...restoreFields, node: refField.optional(), newVolume: nameField.optional() },
       async (api, { subject, snapshot, node, newVolume }) => ({
         id: (await requestRestore(api, subject, { Snapshot: snapshot, Node: node, As: newVolume }))
           .ID,

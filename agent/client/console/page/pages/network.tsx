@@ -1,177 +1,250 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The network page: connections to published ports, free addresses, and the network diagnostics. */
+/** The network page: the cluster's networks, connections to published ports, and the network diagnostics. */
 import { useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
 import type { NetFinding, NetReport } from "../../../../../net/rpc/methods.ts";
+import type { Status } from "../../../../health/alert.ts";
 import { count } from "../../cluster-state.ts";
-import type { NetworkUsage } from "../../messages/resources.ts";
-import type { Severity } from "../../severity.ts";
-import { Mark, useResponse, useFirst } from "../ui/parts.tsx";
-import { ask, store, taskName } from "../ui/store.ts";
+import type { ClusterNetwork, NetworkUsage } from "../../messages/resources.ts";
+import {
+  ActionButton,
+  ask,
+  Badge,
+  Button,
+  Card,
+  Empty,
+  Loaded,
+  Meter,
+  Notice,
+  Page,
+  type Result,
+  session,
+  statusRank,
+  Table,
+  useEvery,
+} from "../ui/index.ts";
+import { PortsCard } from "../widgets/port-table.tsx";
+import { Links, None, serviceLink, StackLink } from "../widgets/resource-links.tsx";
 
-const PORTS_SHOWN = 100;
-const HOSTS_SHOWN = 12;
-const NETWORKS_SHOWN = 100;
-/**
- * A warning is shown when this fraction of a network's addresses is in use. `shoal net doctor` uses the same threshold.
- */
+const POLL_MS = 10_000;
+/** A network is nearly full when this fraction of its addresses is in use, as in `shoal net doctor`. */
 const FULL = 0.8;
 
-/** Shows the network page. Its data is reloaded whenever `state` changes. */
-export function NetworkPage({ state }: { state: string }) {
-  const { response, problem } = useResponse<NetworkUsage>("net/use", state);
-  const failedNodes = response?.nodes.filter((node) => node.problem !== undefined) ?? [];
+type Row = ClusterNetwork & { pool: NetworkUsage["networks"][number] | undefined };
+
+export function NetworkPage() {
+  const usage = useEvery<NetworkUsage>("net/use", POLL_MS);
+  const networks = useEvery<ClusterNetwork[]>("net/networks", POLL_MS);
+  const pools = new Map(usage.response?.networks.map((pool) => [pool.id, pool]));
   return (
-    <section>
-      <h1>Network</h1>
-      {problem === "" ? null : <p class="problem">{problem}</p>}
-      <h2>Published ports</h2>
-      <Ports use={response} />
-      {response?.problem === undefined ? null : <p class="problem">{response.problem}</p>}
-      {failedNodes.length === 0 ? null : (
-        <p class="quiet">
-          {`Connections are not counted on these hosts: ${failedNodes
-            .slice(0, HOSTS_SHOWN)
-            .map((node) => `${hostName(node.nodeId)} (${node.problem})`)
-            .join(", ")}${failedNodes.length > HOSTS_SHOWN ? ", …" : ""}`}
-        </p>
+    <Page title="Network">
+      {usage.problem === "" ? null : (
+        <Notice level="warning" title="Cannot read the addresses and connections">
+          {usage.problem}
+        </Notice>
       )}
-      <h2>Free addresses</h2>
-      <Networks networks={response?.networks ?? []} />
-      <h2>Diagnostics</h2>
+      <Card title="Networks">
+        <Loaded
+          result={networks}
+          show={(list) => (
+            <NetworkTable
+              rows={list.map((network) => ({ ...network, pool: pools.get(network.id) }))}
+            />
+          )}
+        />
+      </Card>
+      <PortsCard usage={usage} />
       <Doctor />
-    </section>
+    </Page>
   );
 }
 
-function hostName(id: string): string {
-  return store.nodes.get(id)?.name ?? id;
+const usedShare = ({ pool }: Row) => pool && 1 - pool.free / pool.addresses;
+
+function networkStatus(row: Row): Status {
+  const share = usedShare(row) ?? 0;
+  if (share >= 1)
+    return {
+      level: "critical",
+      label: "Full",
+      detail: "New tasks on this network get no address.",
+    };
+  if (share >= FULL) return { level: "warning", label: "Nearly full" };
+  if (row.users.length > 0 || row.isIngress) return { level: "healthy", label: "In use" };
+  // Other users' services can be on a network that belongs to no stack.
+  if (session.stacks && row.stack === undefined) return { level: "inactive", label: "Shared" };
+  return { level: "inactive", label: "No services" };
 }
 
-/** Lists each published port with its service, and its open connections by host and task. */
-function Ports({ use }: { use: NetworkUsage | undefined }) {
-  const published = [...store.services.values()]
-    .flatMap((service) => service.ports.map((port) => ({ service, port })))
-    .toSorted((a, b) => Number.parseInt(a.port, 10) - Number.parseInt(b.port, 10));
-  const [shown, more] = useFirst(published, PORTS_SHOWN);
-  if (published.length === 0) return <p class="quiet">No published ports.</p>;
+function NetworkTable({ rows }: { rows: Row[] }) {
   return (
-    <>
-      <ul class="rows">
-        {shown.map(({ service, port }) => {
-          const [number, rest = ""] = port.split(":");
-          const protocol = rest.split("/")[1];
-          const hosts = (use?.nodes ?? []).flatMap(({ nodeId, ports }) => {
-            const connections = ports.filter(
-              (entry) => entry.port === Number(number) && entry.protocol === protocol,
-            );
-            return connections.length === 0 ? [] : [{ nodeId, here: connections }];
-          });
-          const open = hosts
-            .flatMap(({ here: connections }) => connections)
-            .reduce((sum, entry) => sum + entry.count, 0);
-          return (
-            <li key={port}>
-              <b>{`${number}/${protocol}`}</b>
-              <a href={`#service/${service.id}`}>{service.name}</a>
-              <span>{use === undefined ? "" : count(open, "connection")}</span>
-              {hosts.slice(0, HOSTS_SHOWN).map(({ nodeId, here: connections }) => (
-                <span key={nodeId} class="quiet">
-                  {`${hostName(nodeId)} → ${connections
-                    .map((entry) => `${taskName(entry.taskId)} ${entry.count}`)
-                    .join(", ")}`}
-                </span>
-              ))}
-              {hosts.length > HOSTS_SHOWN ? (
-                <span class="quiet">{`and ${count(hosts.length - HOSTS_SHOWN, "host")} more`}</span>
-              ) : null}
-            </li>
-          );
-        })}
-      </ul>
-      {more}
-    </>
+    <Table
+      label="networks"
+      rows={rows}
+      id={({ id }) => id}
+      search={(row) =>
+        [
+          row.name,
+          row.pool?.subnet ?? "",
+          networkStatus(row).label,
+          ...row.users.map(({ name }) => name),
+        ].join(" ")
+      }
+      sortBy="Name"
+      pageSize={20}
+      empty={
+        <Empty title="No networks">Each stack creates its own network when it is deployed.</Empty>
+      }
+      columns={[
+        { title: "Name", value: ({ name }) => name },
+        {
+          title: "Status",
+          value: (row) => statusRank(networkStatus(row)),
+          cell: (row) => <Badge {...networkStatus(row)} />,
+        },
+        {
+          title: "Type",
+          isMinor: true,
+          value: ({ driver, isIngress, traits }) =>
+            [driver, ...(isIngress ? ["ingress"] : []), ...traits].join(", "),
+        },
+        {
+          title: "Subnet",
+          type: "code",
+          isMinor: true,
+          value: ({ pool }) => pool?.subnet,
+          cell: ({ pool }) => pool?.subnet ?? <None />,
+        },
+        {
+          title: "Addresses",
+          value: usedShare,
+          cell: (row) => (
+            <Meter
+              share={usedShare(row)}
+              text={`${row.pool?.free} of ${row.pool?.addresses} free`}
+            />
+          ),
+        },
+        {
+          title: "Services",
+          type: "text",
+          isMinor: true,
+          cell: ({ users }) => <Links links={users.map(serviceLink)} />,
+        },
+        {
+          title: "Stack",
+          isMinor: true,
+          value: ({ stack }) => stack,
+          cell: ({ stack }) => <StackLink name={stack} />,
+        },
+        { title: "Actions", type: "actions", cell: (row) => <RemoveButton network={row} /> },
+      ]}
+    />
   );
 }
 
-function Networks({ networks }: { networks: NetworkUsage["networks"] }) {
-  const [shown, more] = useFirst(
-    networks.toSorted((a, b) => a.free / a.addresses - b.free / b.addresses),
-    NETWORKS_SHOWN,
-  );
+function RemoveButton({
+  network: { id, name, stack, users, isIngress },
+}: {
+  network: ClusterNetwork;
+}) {
+  if (users.length > 0 || isIngress || (session.stacks && stack === undefined)) return null;
   return (
-    <>
-      <ul class="rows">
-        {shown.map(({ id, name, subnet, addresses, free }) => {
-          const used = addresses - free;
-          const severity = free <= 0 ? "bad" : used >= addresses * FULL ? "warning" : "good";
-          return (
-            <li key={id}>
-              <Mark severity={severity} />
-              <b>{name}</b>
-              <span>{`${free} of ${addresses} free`}</span>
-              <span class="quiet">{subnet}</span>
-            </li>
-          );
-        })}
-      </ul>
-      {more}
-    </>
+    <ActionButton
+      role="steer"
+      label="Remove"
+      tone="danger"
+      title={`Remove network ${name}?`}
+      action={{ do: "remove-network", id }}
+      done={`Removed network ${name}`}
+    >
+      <p>
+        No service uses this network. The removal is refused while a task or a standalone container
+        is still attached to it.
+      </p>
+    </ActionButton>
   );
 }
 
-const SEVERITIES: Record<NetFinding["severity"], Severity> = {
-  error: "bad",
-  warning: "warning",
-  ok: "good",
+const SEVERITIES: Record<NetFinding["severity"], Status> = {
+  error: { level: "critical", label: "Error" },
+  warning: { level: "warning", label: "Warning" },
+  ok: { level: "healthy", label: "OK" },
 };
 
-/** Runs the checks of `shoal net doctor` when the user clicks a button, because they take several seconds. */
+/** Runs the checks of `shoal net doctor` only on request, because they take several seconds on every node. */
 function Doctor() {
-  const [report, setReport] = useState<NetReport | undefined>(undefined);
-  const [isChecking, setChecking] = useState(false);
-  const [problem, setProblem] = useState("");
-  const runChecks = async () => {
-    setChecking(true);
+  const [result, setResult] = useState<Result<NetReport> | undefined>(undefined);
+  const isChecking = result?.problem === "" && result.response === undefined;
+  const check = async () => {
+    setResult({ problem: "" });
     try {
-      setReport((await ask("net/doctor")) as NetReport);
-      setProblem("");
+      setResult({ response: (await ask("net/doctor")) as NetReport, problem: "" });
     } catch (error) {
-      setProblem(reasonOf(error));
+      setResult({ problem: reasonOf(error) });
     }
-    setChecking(false);
   };
-  const findings = report
-    ? [
-        ...report.cluster.map((finding) => ({ where: "", finding })),
-        ...report.nodes.flatMap(({ hostname, findings: list }) =>
-          list.map((finding) => ({ where: hostname, finding })),
-        ),
-      ].filter(({ finding }) => finding.severity !== "ok")
-    : [];
-  const [shown, more] = useFirst(findings, PORTS_SHOWN);
+  return (
+    <Card
+      title="Diagnostics"
+      actions={
+        <Button label="Check the network" isDisabled={isChecking} onClick={() => void check()} />
+      }
+    >
+      {result ? (
+        <Loaded result={result} show={(report) => <Findings report={report} />} />
+      ) : (
+        <p class="quiet">
+          Runs <code>shoal net doctor</code> on every node and suggests fixes. It takes a few
+          seconds and changes nothing.
+        </p>
+      )}
+    </Card>
+  );
+}
+
+function Findings({
+  report: { cluster, nodes, checks, warnings, errors, note },
+}: {
+  report: NetReport;
+}) {
+  const rows = [{ hostname: "Cluster", findings: cluster }, ...nodes]
+    .flatMap(({ hostname, findings }) => findings.map((finding) => ({ ...finding, hostname })))
+    .filter(({ severity }) => severity !== "ok")
+    .map((row, index) => ({ ...row, id: String(index) }));
+  const totals = `${count(checks, "check")}, ${count(warnings, "warning")}, ${count(errors, "error")}`;
   return (
     <>
-      <p class="act">
-        <button type="button" disabled={isChecking} onClick={() => void runChecks()}>
-          {isChecking ? "Checking…" : "Check the network"}
-        </button>
-        {problem === "" ? null : <span class="problem">{problem}</span>}
-      </p>
-      {report ? (
-        <p>{`${count(report.checks, "check")}: ${findings.length === 0 ? "no problems found." : `${count(findings.length, "finding")}.`}`}</p>
-      ) : null}
-      <ul class="rows">
-        {shown.map(({ where, finding }, index) => (
-          <li key={index}>
-            <Mark severity={SEVERITIES[finding.severity]} />
-            <b>{where}</b>
-            <span>{`${finding.about}: ${finding.seen}`}</span>
-            {finding.fix === undefined ? null : <span class="quiet">{finding.fix}</span>}
-          </li>
-        ))}
-      </ul>
-      {more}
+      {note === undefined ? null : <Notice>{note}</Notice>}
+      {rows.length === 0 ? (
+        <Notice level="healthy" title="No problems found">
+          {totals}
+        </Notice>
+      ) : (
+        <Table
+          label="findings"
+          rows={rows}
+          id={({ id }) => id}
+          search={({ hostname, check, about, seen }) => `${hostname} ${check} ${about} ${seen}`}
+          sortBy="Severity"
+          toolbar={<span class="quiet">{totals}</span>}
+          columns={[
+            { title: "Node", value: ({ hostname }) => hostname },
+            {
+              title: "Severity",
+              value: ({ severity }) => statusRank(SEVERITIES[severity]),
+              cell: ({ severity }) => <Badge {...SEVERITIES[severity]} />,
+            },
+            { title: "Check", isMinor: true, value: ({ check }) => check },
+            {
+              title: "Problem",
+              type: "text",
+              cell: ({ about, seen }) => (seen.includes(about) ? seen : `${about}: ${seen}`),
+            },
+            { title: "Fix", type: "text", cell: ({ fix }) => fix ?? <None /> },
+          ]}
+        />
+      )}
     </>
   );
 }

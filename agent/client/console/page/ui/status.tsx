@@ -34,10 +34,16 @@ export function Tag({ children }: { children: Child }) {
 }
 
 /** A bar with its value as text. `share` is from 0 to 1, or undefined if it is unknown. */
-export function Meter({ share, text }: { share: number | undefined; text: string }) {
+export function Meter(props: {
+  share: number | undefined;
+  text: string;
+  /** True if a full bar is no reason for concern. */
+  isProgress?: boolean;
+}) {
+  const { share, text, isProgress = false } = props;
   if (share === undefined) return <span class="quiet">No data</span>;
   return (
-    <span class={share >= 0.9 ? "meter high" : "meter"}>
+    <span class={share >= 0.9 && !isProgress ? "meter high" : "meter"}>
       <progress max={1} value={share} aria-hidden="true" />
       <span>{text}</span>
     </span>

@@ -1,0 +1,225 @@
+/** @jsxImportSource hono/jsx/dom */
+/** The snapshots of a service or volume, and the dialogs that back it up and restore it. */
+import { useState } from "hono/jsx/dom";
+import { shortId } from "../../../../backups/snapshot-tags.ts";
+import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
+import { count } from "../../cluster-state.ts";
+import {
+  ActionDialog,
+  Card,
+  Checkbox,
+  DialogButton,
+  Empty,
+  Loaded,
+  Notice,
+  SelectField,
+  Table,
+  Tag,
+  TextField,
+  Time,
+  timeText,
+  useResponse,
+} from "../ui/index.ts";
+
+const TASKS_SHOWN_MAX = 20;
+
+const MODE_EFFECTS: Record<ServiceBackupInfo["Mode"], string> = {
+  live: "The files are read while the tasks keep running.",
+  stop: "Each task stops while its files are saved, and then starts again. Other tasks that mount the same volume on that node stop too.",
+  dump: "The dump command runs in each task's container, and its output is saved. The tasks keep running.",
+};
+
+/** `subject` is the name of the service, or of one of its volumes. */
+type Subject = { subject: string; backup: ServiceBackupInfo };
+
+export function BackUpButton(props: Subject) {
+  return (
+    <DialogButton
+      label="Back up now"
+      role="steer"
+      dialog={(close) => <BackUpDialog {...props} onClose={close} />}
+    />
+  );
+}
+
+function BackUpDialog({ subject, backup, onClose }: Subject & { onClose: () => void }) {
+  const [isForced, setForced] = useState(false);
+  return (
+    <ActionDialog
+      title={`Back up ${subject}?`}
+      label="Back up"
+      action={{ do: "back-up", subject, isForced }}
+      done={`Backing up ${subject}`}
+      onClose={onClose}
+    >
+      <p>{`A snapshot of ${backup.Service} is saved to ${backup.Repository}. ${MODE_EFFECTS[backup.Mode]}`}</p>
+      {hasFailed(backup) ? (
+        <>
+          <Notice level="warning" title="The last backup failed">
+            {backup.LastFailure?.Message}
+          </Notice>
+          <Checkbox
+            label="Accept a new volume's content, although its snapshots will push out those of an earlier volume (--force)"
+            isChecked={isForced}
+            onChange={setForced}
+          />
+        </>
+      ) : null}
+    </ActionDialog>
+  );
+}
+
+export function hasFailed({ LastFailure, LastSuccess = "" }: ServiceBackupInfo): boolean {
+  return LastFailure !== undefined && LastFailure.Time > LastSuccess;
+}
+
+/** Listing snapshots runs restic on a node, so the list is not polled. It is reloaded when `state` changes. */
+export function SnapshotsCard({ subject, state }: { subject: string; state: string }) {
+  const result = useResponse<SnapshotInfo[]>(
+    `backups/snapshots?${new URLSearchParams({ subject }).toString()}`,
+    state,
+  );
+  return (
+    <Card title="Snapshots">
+      <Loaded
+        result={result}
+        show={(rows) => (
+          <Table
+            label="snapshots"
+            rows={rows}
+            id={({ ID }) => ID}
+            search={({ ID, Time: time, Kind, Node, Volumes }) =>
+              `${shortId(ID)} ${time} ${timeText(Date.parse(time))} ${Kind} ${Node} ${Volumes.join(" ")}`
+            }
+            sortBy="Taken"
+            isDescending
+            pageSize={10}
+            empty={
+              <Empty title="No snapshots">The repository has no snapshot of {subject} yet.</Empty>
+            }
+            columns={[
+              { title: "Snapshot", type: "code", value: ({ ID }) => shortId(ID) },
+              {
+                title: "Taken",
+                value: ({ Time: time }) => Date.parse(time),
+                cell: ({ Time: time }) => <Time atMs={Date.parse(time)} isAbsolute />,
+              },
+              { title: "Kind", value: ({ Kind }) => Kind, cell: ({ Kind }) => <Tag>{Kind}</Tag> },
+              { title: "Slot", isMinor: true, value: ({ Slot }) => Slot },
+              { title: "Node", isMinor: true, value: ({ Node }) => Node },
+              {
+                title: "Volumes",
+                type: "text",
+                isMinor: true,
+                value: ({ Volumes }) => Volumes.join(", "),
+              },
+              {
+                title: "Actions",
+                type: "actions",
+                cell: (snapshot) => (
+                  <DialogButton
+                    label="Restore"
+                    role="steer"
+                    dialog={(close) => (
+                      <RestoreDialog subject={subject} snapshot={snapshot} onClose={close} />
+                    )}
+                  />
+                ),
+              },
+            ]}
+          />
+        )}
+      />
+    </Card>
+  );
+}
+
+function RestoreDialog(props: { subject: string; snapshot: SnapshotInfo; onClose: () => void }) {
+  const { subject, snapshot, onClose } = props;
+  const isDump = snapshot.Kind === "dump";
+  const [target, setTarget] = useState<"in-place" | "new">(isDump ? "new" : "in-place");
+  const [newVolume, setNewVolume] = useState(`${subject}_${shortId(snapshot.ID)}`);
+  const isInPlace = target === "in-place";
+  const request = { subject, snapshot: snapshot.ID };
+  const plan = useResponse<RestorePreview>(
+    isInPlace ? `backups/restore-plan?${new URLSearchParams(request).toString()}` : undefined,
+  );
+  const node = plan.problem === "" ? plan.response?.Slots[0]?.NodeID : undefined;
+  const inPlace = node === undefined ? undefined : { node };
+  const asNew = newVolume === "" ? undefined : { newVolume };
+  const choice = isInPlace ? inPlace : asNew;
+  const described = `snapshot ${shortId(snapshot.ID)} (${timeText(Date.parse(snapshot.Time))})`;
+  return (
+    <ActionDialog
+      title={`Restore ${subject} from ${described}?`}
+      label="Restore"
+      tone={isInPlace ? "danger" : "primary"}
+      {...(isInPlace && inPlace ? { confirmName: subject } : {})}
+      action={choice && { do: "restore", ...request, ...choice }}
+      done={`Restoring ${described}`}
+      onDone={() => scrollTo(0, 0)}
+      onClose={onClose}
+    >
+      {isDump ? (
+        <p>
+          This snapshot is a dump, which only the application can load. The new volume will contain
+          it as a file; see <code>shoal help backups</code>.
+        </p>
+      ) : (
+        <SelectField
+          label="Destination"
+          value={target}
+          options={[
+            ["in-place", "Replace the current data"],
+            ["new", "A new volume"],
+          ]}
+          onChange={setTarget}
+        />
+      )}
+      {isInPlace ? (
+        <Loaded result={plan} show={(preview) => <RestoreEffects preview={preview} />} />
+      ) : (
+        <TextField
+          label="Name of the new volume"
+          hint="No task stops, and no existing data changes."
+          value={newVolume}
+          onChange={setNewVolume}
+        />
+      )}
+    </ActionDialog>
+  );
+}
+
+function RestoreEffects({ preview: { Slots, Tasks, OtherTasks } }: { preview: RestorePreview }) {
+  const stopping = [
+    ...Tasks.slice(0, TASKS_SHOWN_MAX),
+    ...(Tasks.length > TASKS_SHOWN_MAX ? [`${Tasks.length - TASKS_SHOWN_MAX} more`] : []),
+    ...(OtherTasks > 0 ? [`${count(OtherTasks, "task")} outside your stacks`] : []),
+  ];
+  return (
+    <ol>
+      <li>
+        {stopping.length === 0 ? (
+          "No task is using the data, so none stops."
+        ) : (
+          <>
+            These tasks stop until the restore has finished: <strong>{stopping.join(", ")}</strong>.
+          </>
+        )}
+      </li>
+      <li>
+        The current content is saved as a snapshot of the kind before-restore. To undo the restore,
+        restore that snapshot.
+      </li>
+      {Slots.map(({ Slot, SnapshotID, Volumes, Node, From }) => (
+        <li key={Slot}>
+          All files in <strong>{`${Volumes.join(", ")} on ${Node}`}</strong>
+          {` are replaced with those of snapshot ${shortId(SnapshotID)}.`}
+          {From === undefined
+            ? ""
+            : ` Slot ${Slot} moves there from ${From}, whose copy is kept and marked as stale.`}
+        </li>
+      ))}
+    </ol>
+  );
+}
