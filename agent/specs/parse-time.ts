@@ -10,11 +10,19 @@ export function isDuration(text: string): boolean {
  * differ from the agent's. Other formats are returned trimmed but otherwise unchanged.
  */
 export function resolveTimeOfDay(text: string, now: Date): string {
-  const match = /^(\d{1,2}):(\d\d)(?::(\d\d))?$/.exec(text.trim());
+  const match = /^([01]?\d|2[0-3]):([0-5]\d)(?::([0-5]\d))?$/.exec(text.trim());
   if (!match) return text.trim();
   const [hours = 0, minutes = 0, seconds = 0] = match.slice(1).map((part) => Number(part ?? 0));
   const at = new Date(now);
   at.setHours(hours, minutes, seconds, 0);
   if (at > now) at.setDate(at.getDate() - 1);
   return String(at.getTime() / 1_000);
+}
+
+/** Like `resolveTimeOfDay`, but also reads `YYYY-MM-DD[ HH:MM[:SS]]` in the client's time zone. */
+export function resolveLocalTime(text: string, now: Date): string {
+  const [, date, time = "00:00"] = /^(\d{4}-\d\d-\d\d)(?:[ T]([\d:]+))?$/.exec(text.trim()) ?? [];
+  const atMs =
+    date === undefined ? Number.NaN : Date.parse(`${date}T${time.replace(/^\d:/, "0$&")}`);
+  return Number.isNaN(atMs) ? resolveTimeOfDay(text, now) : String(atMs / 1_000);
 }

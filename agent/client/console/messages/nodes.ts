@@ -31,9 +31,13 @@ export type NodeImpact = {
   stranded: string[];
   /** The services that have the label `shoal.max-unavailable`, for which a drain may wait. */
   limitedServiceIds: string[];
-  /** The volumes and host directories on the node that no running replica would take along in a retirement. */
+  /** The replicas that have data on the node or are pinned to it, such as `db.1 with volume data`. */
+  slotsWithData: string[];
+  /** The node's other volumes, and the host directories that its tasks write to. */
   otherData: string[];
-  /** Why `stranded` and `otherData` are unknown. */
+  /** True if the console is connected to this node. */
+  isLocal: boolean;
+  /** Why `stranded`, `slotsWithData` and `otherData` are unknown. */
   problem?: string;
 };
 

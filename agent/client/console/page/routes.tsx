@@ -7,8 +7,8 @@ import { NotificationsPage } from "./pages/notifications.tsx";
 import { EventsPage } from "./pages/events.tsx";
 import { HistoryPage } from "./pages/history.tsx";
 import { ManagersPage } from "./pages/managers.tsx";
-import { HostPage } from "./pages/node.tsx";
-import { HostsPage } from "./pages/nodes.tsx";
+import { NodePage } from "./pages/node.tsx";
+import { NodesPage } from "./pages/nodes.tsx";
 import { Timeline } from "./pages/timeline.tsx";
 
 import { JobsPage } from "./pages/jobs.tsx";
@@ -48,10 +48,10 @@ const ROUTES = new Map<string, Route>(
     notifications: { show: () => <NotificationsPage /> },
 
     // Cluster
-    nodes: { hasHistory: true, show: () => <HostsPage /> },
-    node: { section: "nodes", hasHistory: true, show: (id) => <HostPage id={id} /> },
-    managers: { show: () => <ManagersPage state={tenSeconds()} /> },
-    events: { show: () => <EventsPage state={tenSeconds()} /> },
+    nodes: { hasHistory: true, show: () => <NodesPage /> },
+    node: { section: "nodes", hasHistory: true, show: (id, tab) => <NodePage id={id} tab={tab} /> },
+    managers: { show: () => <ManagersPage /> },
+    events: { show: () => <EventsPage /> },
 
     // Services
     services: { hasHistory: true, show: () => <ServicesPage /> },
@@ -95,7 +95,7 @@ export function CurrentPage({ path: [kind = "", id = "", tab = ""] }: { path: re
   else page = <NoHistory />;
   return (
     <>
-      {atMs !== undefined || kind === "events" ? <Timeline state={tenSeconds()} /> : null}
+      {atMs === undefined || kind === "events" ? null : <Timeline />}
       <div key={`${kind}/${id}`}>{page}</div>
     </>
   );

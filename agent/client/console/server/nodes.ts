@@ -2,6 +2,7 @@
 import { z } from "zod";
 import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../../core/objects/max-unavailable.ts";
+import { describeVolumes } from "../../../../core/operations/move-request.ts";
 import type { RetireResponse } from "../../../api/routes/maintenance.ts";
 import type { NodeUsage } from "../../../../net/rpc/methods.ts";
 import type { ClusterApi } from "../../api-client.ts";
@@ -37,23 +38,39 @@ async function detailsOf(api: ClusterApi, id: string): Promise<NodeDetails> {
   };
 }
 
-/** Uses a dry run of `shoal node retire`, which asks the scheduler where each of the node's tasks could go. */
 async function impactOf(api: ClusterApi, id: string): Promise<NodeImpact> {
   const filters = encodeURIComponent(JSON.stringify({ label: [MAX_UNAVAILABLE_LABEL] }));
-  const limited = (await api.json(`/services?filters=${filters}`)) as { ID: string }[];
-  const limitedServiceIds = limited.map(({ ID }) => ID);
-  try {
-    const { Warnings, LeftBehind } = (await api.json(`/shoal/v1${nodePath(id)}/retire`, {
-      method: "POST",
-      body: { DryRun: true },
-    })) as RetireResponse;
-    // The other warnings are about the steps of a retirement that a drain does not have.
-    const stranded = Warnings.filter((text) => text.includes(" will not run on another node: "));
-    return { stranded, limitedServiceIds, otherData: LeftBehind };
-  } catch (error) {
+  const [limited, status, plan] = await Promise.all([
+    api.json(`/services?filters=${filters}`) as Promise<{ ID: string }[]>,
+    api.json("/shoal/v1/status") as Promise<{ node: { nodeId?: string } }>,
     // Managers below feature level 3 cannot plan a retirement, but they can drain and remove a node.
-    return { stranded: [], limitedServiceIds, otherData: [], problem: reasonOf(error) };
-  }
+    plannedImpact(api, id).catch((error: unknown) => ({
+      stranded: [],
+      slotsWithData: [],
+      otherData: [],
+      problem: reasonOf(error),
+    })),
+  ]);
+  const limitedServiceIds = limited.map(({ ID }) => ID);
+  return { ...plan, limitedServiceIds, isLocal: status.node.nodeId === id };
+}
+
+/** Uses a dry run of `shoal node retire`, which finds the node's data and asks the scheduler where its tasks could go. */
+async function plannedImpact(api: ClusterApi, id: string) {
+  const { Moves, Problems, Warnings, LeftBehind } = (await api.json(
+    `/shoal/v1${nodePath(id)}/retire`,
+    { method: "POST", body: { DryRun: true } },
+  )) as RetireResponse;
+  const movable = Moves.map(({ Slots, Volumes }) =>
+    Volumes.length === 0 ? Slots : `${Slots} with ${describeVolumes(Volumes)}`,
+  );
+  const immovable = Problems.flatMap((text) => /^(.*?) cannot move: /.exec(text)?.[1] ?? []);
+  return {
+    // The other warnings are about the steps of a retirement that a drain does not have.
+    stranded: Warnings.filter((text) => text.includes(" will not run on another node: ")),
+    slotsWithData: [...movable, ...immovable],
+    otherData: LeftBehind,
+  };
 }
 
 /** The update carries the version that was read, so the cluster rejects a change that lands after this check. */

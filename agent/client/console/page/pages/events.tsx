@@ -1,121 +1,133 @@
 /** @jsxImportSource hono/jsx/dom */
-/**
- * Components that list events for the cluster or for one object. They also list the changes since a given time, with
- * rollback buttons.
- */
+/** The cluster's event log, with the timeline and with rollback buttons for the stacks that have changed. */
 import { useState } from "hono/jsx/dom";
 import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../../event-log/entry.ts";
-import { resolveTimeOfDay } from "../../../../specs/parse-time.ts";
-import type { StackRevisions } from "../../messages/stacks.ts";
-import { useResponse, useFirst } from "../ui/parts.tsx";
-import { RollbackButton } from "./stack.tsx";
-import { store } from "../ui/store.ts";
-import { EntryList, type EventQuery, Events, useEvents } from "../widgets/events.tsx";
+import { resolveLocalTime } from "../../../../specs/parse-time.ts";
+import {
+  Card,
+  Checkbox,
+  Empty,
+  Field,
+  href,
+  Loading,
+  Notice,
+  Page,
+  SelectField,
+  store,
+  Table,
+  Time,
+} from "../ui/index.ts";
+import { EventTable, useEvents } from "../widgets/events.tsx";
+import { EarlierRevision } from "./history.tsx";
+import { Timeline } from "./timeline.tsx";
 
-export { Events, TaskEvents } from "../widgets/events.tsx";
-
-const OBJECTS_SHOWN = 50;
 const DAY_MS = 86_400_000;
-/**
- * The object types for which the "Changes only" list shows all events. For other types, it shows only the changes that
- * a user made.
- */
+/** "Changes only" shows all events of these types. For other types, it shows only the changes that a user made. */
 const CHANGE_TYPES = new Set(["service", "stack", "network", "secret", "config", "cluster"]);
 const READ_ACCESS_EVENTS = new Set<string>(Object.values(READ_ACCESS_TEXTS));
 
-export function EventsPage({ state }: { state: string }) {
+function isChange({ type, by, text }: EventLogEntry): boolean {
+  return CHANGE_TYPES.has(type) || (by !== undefined && !READ_ACCESS_EVENTS.has(text));
+}
+
+export function EventsPage() {
   const [since, setSince] = useState("");
-  // Apply the typed time only on blur or Enter, because a half-typed time is wrong or invalid.
-  const applySince = (event: Event) => setSince((event.target as HTMLInputElement).value);
-  const [isChanges, setChanges] = useState(false);
+  const [type, setType] = useState("");
+  const [isChangesOnly, setChangesOnly] = useState(false);
   const { atMs } = store;
   const dayBefore = atMs === undefined ? "" : String((atMs - DAY_MS) / 1_000);
-  const startTime = resolveTimeOfDay(since, new Date()) || dayBefore;
-  const span = { since: startTime, ...(atMs === undefined ? {} : { until: atMs }), state };
-  return (
-    <section>
-      <h1>Events</h1>
-      <p class="links">
-        <label>
-          {"Since "}
-          <input
-            size={12}
-            placeholder="14:05, or 2h"
-            onBlur={applySince}
-            onKeyDown={(event: KeyboardEvent) => {
-              if (event.key === "Enter") applySince(event);
-            }}
-          />
-        </label>
-        <label>
-          <input type="checkbox" checked={isChanges} onChange={() => setChanges(!isChanges)} />
-          {" Changes only"}
-        </label>
-      </p>
-      {isChanges ? <Changes {...span} /> : <Events about="" {...span} />}
-    </section>
+  const { response, problem } = useEvents({ about: "", since: since || dayBefore, untilMs: atMs });
+  const all = response?.entries ?? [];
+  const entries = all.filter(
+    (entry) => (type === "" || entry.type === type) && (!isChangesOnly || isChange(entry)),
   );
-}
-
-/** Lists changes grouped by object, oldest first. */
-function Changes(span: Omit<EventQuery, "about">) {
-  const { since, state } = span;
-  const { entries, problem } = useEvents({ about: "", ...span });
-  const changes = entries.filter(
-    ({ type, by, text }) =>
-      CHANGE_TYPES.has(type) || (by !== undefined && !READ_ACCESS_EVENTS.has(text)),
-  );
-  const objects = [...Map.groupBy(changes, ({ type, name }) => `${type} ${name}`)].toReversed();
-  const [shown, more] = useFirst(objects, OBJECTS_SHOWN);
-  if (objects.length === 0) return <p class="quiet">{problem || "No changes."}</p>;
-  return (
+  const types = [...new Set(["", type, ...all.map((entry) => entry.type)])].toSorted();
+  const toolbar = (
     <>
-      {shown.map(([title, list]) => (
-        <div key={title}>
-          <h2>
-            <ObjectLink title={title} entry={list[0]} />
-          </h2>
-          <EntryList entries={list} hasNames={false} isOfAll={false} />
-          {list[0]?.type === "stack" ? (
-            <EarlierRevision
-              key={since}
-              name={list[0].name}
-              sinceMs={(list[0].atMs ?? 0) - 1}
-              state={state}
-            />
-          ) : null}
-        </div>
-      ))}
-      {more}
+      <SelectField
+        label="Type"
+        value={type}
+        options={types.map((name) => [name, name || "All"])}
+        onChange={setType}
+      />
+      <SinceField onChange={setSince} />
+      <Checkbox label="Changes only" isChecked={isChangesOnly} onChange={setChangesOnly} />
     </>
   );
-}
-
-function ObjectLink({ title, entry }: { title: string; entry: EventLogEntry | undefined }) {
-  if (entry?.type === "stack")
-    return <a href={`#stack/${encodeURIComponent(entry.name)}`}>{title}</a>;
-  const exists = entry?.type === "service" && store.services.has(entry.id);
-  return exists ? <a href={`#service/${entry.id}`}>{title}</a> : title;
-}
-
-/** Shows the revision that a stack had at `sinceMs`, with a button to roll back to it. */
-export function EarlierRevision({
-  name,
-  sinceMs,
-  state,
-}: {
-  name: string;
-  sinceMs: number;
-  state: string;
-}) {
-  const { response } = useResponse<StackRevisions>(`stacks/${encodeURIComponent(name)}`, state);
-  const revisions = response?.revisions ?? [];
-  const revision = revisions.findLast(({ atMs }) => atMs <= sinceMs);
-  if (!revision || revision === revisions.at(-1)) return null;
+  const empty = response ? (
+    <Empty title={all.length === 0 ? "No events in this period" : "No events match the filter"} />
+  ) : problem === "" ? (
+    <Loading />
+  ) : (
+    <Empty title="No events to show" />
+  );
   return (
-    <p class="links">
-      <span>{`At that time the stack was at revision ${revision.number}.`}</span>
-      <RollbackButton name={name} revision={revision.number} />
-    </p>
+    <Page title="Events" description="Changes and failures in the cluster, in your time zone.">
+      <Timeline />
+      {problem === "" ? null : (
+        <Notice level="warning" title="Failed to load the events">
+          {problem}
+        </Notice>
+      )}
+      <Card>
+        <EventTable entries={entries} pageSize={25} toolbar={toolbar} empty={empty} />
+      </Card>
+      {isChangesOnly ? <ChangedStacks entries={entries} /> : null}
+    </Page>
+  );
+}
+
+/** Applies the typed time only on blur or Enter, because a half-typed time is wrong or invalid. */
+function SinceField({ onChange }: { onChange: (since: string) => void }) {
+  const apply = (event: Event) =>
+    onChange(resolveLocalTime((event.target as HTMLInputElement).value, new Date()));
+  return (
+    <Field label="Since">
+      <input
+        size={26}
+        placeholder="24h, 14:05 or 2026-01-31 14:05"
+        onBlur={apply}
+        onKeyDown={(event: KeyboardEvent) => {
+          if (event.key === "Enter") apply(event);
+        }}
+      />
+    </Field>
+  );
+}
+
+function ChangedStacks({ entries }: { entries: readonly EventLogEntry[] }) {
+  const byStack = Map.groupBy(
+    entries.filter(({ type }) => type === "stack"),
+    ({ name }) => name,
+  );
+  const rows = [...byStack].map(([name, [first]]) => ({ name, atMs: first?.atMs ?? 0 }));
+  if (rows.length === 0) return null;
+  return (
+    <Card title="Stacks changed in this period">
+      <Table
+        label="changed stacks"
+        rows={rows}
+        id={({ name }) => name}
+        sortBy="First change"
+        isDescending={true}
+        pageSize={10}
+        columns={[
+          {
+            title: "Stack",
+            value: ({ name }) => name,
+            cell: ({ name }) => <a href={href("stack", name)}>{name}</a>,
+          },
+          {
+            title: "First change",
+            value: ({ atMs }) => atMs,
+            cell: ({ atMs }) => <Time atMs={atMs} isAbsolute={true} />,
+          },
+          {
+            title: "Before the first change",
+            cell: ({ name, atMs }) => <EarlierRevision name={name} atMs={atMs - 1} />,
+          },
+        ]}
+      />
+    </Card>
   );
 }

@@ -1,231 +1,312 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Shows hosts and services as they were at the selected time, and the changes since. */
+/** Shows nodes and services as they were at the selected time, and the changes since. */
 import type { Child } from "hono/jsx/dom";
 import type { HistoricalCluster, HistoricalObject } from "../../../../event-log/history.ts";
-import type { Severity } from "../../severity.ts";
-import { stateOf } from "../../severity.ts";
-import { Events, EarlierRevision } from "./events.tsx";
-import { NAMED_MAX } from "./nodes.tsx";
+import type { Status } from "../../../../health/alert.ts";
+import { nodeStatus } from "../../../../health/status.ts";
+import type { OverviewNode } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
-import { ActionButton, Facts, timeText, useResponse } from "../ui/parts.tsx";
-import { store, travelTo } from "../ui/store.ts";
+import type { StackRevisions } from "../../messages/stacks.ts";
+import {
+  ActionButton,
+  Badge,
+  Card,
+  type Column,
+  Empty,
+  Facts,
+  href,
+  Loaded,
+  Page,
+  statusRank,
+  store,
+  Table,
+  timeText,
+  travelTo,
+  useResponse,
+} from "../ui/index.ts";
+import { Events } from "../widgets/events.tsx";
+import { RollbackButton } from "./stack.tsx";
 
 const HOUR_MS = 3_600_000;
 /** Labels of the fields to display. Other fields are hidden. */
-const NAMES: Record<string, string> = {
+const FIELDS = {
   image: "Image",
-  replicas: "Desired tasks",
+  replicas: "Replicas",
   state: "State",
   availability: "Availability",
   role: "Role",
 };
 
-/** Shows a page as it was at the time `atMs`. `kind` is the page's type, such as `hosts` or `service`. */
-export function HistoryPage({ kind, id, atMs }: { kind: string; id: string; atMs: number }) {
-  const { response, problem } = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`, "");
-  if (!response) return <p class="quiet">{problem || "Loading the event log…"}</p>;
-  const { nodes, services, beginMs } = response;
-  const limit =
-    beginMs === undefined || atMs < beginMs
-      ? `No data for that time: this manager's event log begins ${beginMs === undefined ? "now" : `at ${timeText(beginMs)}`}.`
-      : undefined;
-  if (limit !== undefined) return <p class="fix">{limit}</p>;
-  switch (kind) {
-    case "hosts":
-      return <PastHosts nodes={nodes} />;
-    case "services":
-      return <PastServices title="Services" services={services} />;
-    case "stack": {
-      const name = decodeURIComponent(id);
-      const own = services.filter((service) => store.services.get(service.id)?.stack === name);
-      return (
-        <>
-          <PastServices title={`Stack ${name}`} services={own} />
-          <EarlierRevision name={name} sinceMs={atMs} state="" />
-        </>
-      );
-    }
-    default: {
-      const all = kind === "host" ? nodes : services;
-      return <PastObject object={all.find((object) => object.id === id)} id={id} atMs={atMs} />;
-    }
-  }
-}
+type HistoryProps = { kind: string; id: string; atMs: number };
 
-function PastHosts({ nodes }: { nodes: readonly HistoricalObject[] }) {
-  const sorted = sortedByName(nodes);
-  const isSmall = nodes.length > NAMED_MAX;
+/** Shows a page as it was at the time `atMs`. `kind` is the first part of its address, such as `nodes` or `service`. */
+export function HistoryPage(props: HistoryProps) {
+  const { kind, id, atMs } = props;
+  const result = useResponse<HistoricalCluster>(`past/${atMs / 1_000}`);
+  const { nodes = [], services = [], beginMs } = result.response ?? {};
+  const isRecorded = beginMs !== undefined && beginMs <= atMs;
+  const object = (kind === "node" ? nodes : services).find((each) => each.id === id);
+  const current = store.services.get(id) ?? store.nodes.get(id);
+  const title = { nodes: "Nodes", services: "Services" }[kind] ?? (object ?? current)?.name ?? id;
+  const content = () => {
+    if (!isRecorded) return <NotRecorded beginMs={beginMs} />;
+    if (kind === "nodes") return <PastNodes nodes={nodes} />;
+    if (kind === "services") return <PastServices services={services} />;
+    if (kind === "stack") return <PastStack services={services} name={id} atMs={atMs} />;
+    return <PastObject object={object} id={id} atMs={atMs} />;
+  };
+  const canRestore = isRecorded && object !== undefined && store.services.has(id);
   return (
-    <section>
-      <h1>Hosts</h1>
-      <ul class={isSmall ? "cells small" : "cells"}>
-        {sorted.map((node) => {
-          const texts = [node.name, stateThen(node), sinceText(node)];
-          const all = texts.filter((text) => text !== "").join(", ");
-          return (
-            <li key={node.id}>
-              <a
-                class={`cell ${severityThen(node)}`}
-                href={`#host/${node.id}`}
-                title={all}
-                aria-label={all}
-              >
-                {isSmall ? null : (
-                  <>
-                    <b>{texts[0]}</b>
-                    <span>{texts[1]}</span>
-                    <span>{texts[2]}</span>
-                  </>
-                )}
-              </a>
-            </li>
-          );
-        })}
-      </ul>
-      <RetentionNote text="Task history is not stored. Resource usage is stored for eight hours." />
-    </section>
+    <Page
+      title={title}
+      status={{ level: "progress", label: `As of ${timeText(atMs)}` }}
+      actions={canRestore ? <RestoreButtons service={object} /> : null}
+    >
+      <Loaded result={result} show={content} />
+    </Page>
   );
 }
 
-function PastServices({
-  title,
-  services,
-}: {
-  title: string;
-  services: readonly HistoricalObject[];
-}) {
-  const existingIds = new Set(services.map(({ id }) => id));
-  const createdSince =
-    title === "Services"
-      ? [...store.services.values()].filter(({ id }) => !existingIds.has(id))
-      : [];
+function NotRecorded({ beginMs }: { beginMs: number | undefined }) {
   return (
-    <section>
-      <h1>{title}</h1>
-      {services.length === 0 ? <p class="quiet">No services existed at that time.</p> : null}
-      <ul class="rows">
-        {sortedByName(services).map((service) => {
-          const { id, name, was, failure } = service;
-          return (
-            <li key={id}>
-              <a href={`#service/${id}`}>{name}</a>
-              <span>{was["replicas"] === undefined ? "" : `${was["replicas"]} desired`}</span>
-              <span class="quiet">{valueOf("image", was) ?? "image unknown"}</span>
-              {failure ? (
+    <Card>
+      <Empty title="No data for that time">
+        {beginMs === undefined
+          ? "This manager's event log is empty."
+          : `This manager's event log begins at ${timeText(beginMs)}.`}
+      </Empty>
+    </Card>
+  );
+}
+
+function nameColumn(page: "node" | "service"): Column<HistoricalObject> {
+  return {
+    title: "Name",
+    value: ({ name }) => name,
+    cell: ({ id, name }) => <a href={href(page, id)}>{name}</a>,
+  };
+}
+
+function fieldColumn(field: keyof typeof FIELDS): Column<HistoricalObject> {
+  return { title: FIELDS[field], value: ({ was }) => valueOf(field, was) ?? "unknown" };
+}
+
+const SINCE_COLUMN: Column<HistoricalObject> = {
+  title: "Since then",
+  type: "text",
+  value: (object) => sinceText(object) || undefined,
+};
+
+function searchText(object: HistoricalObject): string {
+  return [object.name, ...Object.values(object.was), sinceText(object)].join(" ");
+}
+
+function PastNodes({ nodes }: { nodes: readonly HistoricalObject[] }) {
+  return (
+    <Card>
+      <Table
+        label="nodes"
+        rows={nodes}
+        id={({ id }) => id}
+        search={searchText}
+        sortBy="Name"
+        empty={<Empty title="No nodes existed at that time" />}
+        columns={[
+          nameColumn("node"),
+          {
+            title: "Status",
+            value: (node) => statusRank(statusThen(node)),
+            cell: (node) => <Badge {...statusThen(node)} />,
+          },
+          { ...fieldColumn("role"), isMinor: true },
+          { ...fieldColumn("availability"), isMinor: true },
+          SINCE_COLUMN,
+        ]}
+      />
+      <small>Task history is not stored. Resource usage is stored for eight hours.</small>
+    </Card>
+  );
+}
+
+function ServicesThen({ services }: { services: readonly HistoricalObject[] }) {
+  return (
+    <Card>
+      <Table
+        label="services"
+        rows={services}
+        id={({ id }) => id}
+        search={searchText}
+        sortBy="Name"
+        empty={<Empty title="No services existed at that time" />}
+        columns={[
+          nameColumn("service"),
+          {
+            title: FIELDS.replicas,
+            type: "number",
+            value: ({ was }) => (was["replicas"] ? Number(was["replicas"]) : undefined),
+          },
+          { ...fieldColumn("image"), type: "code" },
+          {
+            title: "Failure in the preceding hour",
+            type: "text",
+            value: ({ failure }) => failure?.atMs,
+            cell: ({ failure }) =>
+              failure ? (
                 <span class="problem">{`${failure.name} ${failure.text}, at ${timeText(failure.atMs)}`}</span>
-              ) : null}
-              <span>{sinceText(service)}</span>
-            </li>
-          );
-        })}
-      </ul>
-      {createdSince.length === 0 ? null : (
-        <p>{`Created since then: ${createdSince.map(({ name }) => name).join(", ")}.`}</p>
-      )}
-      <RetentionNote text="Running task counts are not stored. Tasks that failed in the preceding hour are shown." />
-    </section>
+              ) : null,
+          },
+          SINCE_COLUMN,
+        ]}
+      />
+      <small>The number of running tasks is not stored.</small>
+    </Card>
   );
 }
 
-function PastObject({
-  object,
-  id,
-  atMs,
-}: {
-  object: HistoricalObject | undefined;
-  id: string;
-  atMs: number;
-}) {
-  const name = object?.name ?? store.services.get(id)?.name ?? store.nodes.get(id)?.name ?? id;
+function PastServices({ services }: { services: readonly HistoricalObject[] }) {
+  const existed = new Set(services.map(({ id }) => id));
+  const created = [...store.services.values()].filter(({ id }) => !existed.has(id));
   return (
-    <section>
-      <h1>{name}</h1>
-      {object ? <Facts facts={rowsOf(object)} /> : <p>This object did not exist at that time.</p>}
-      {object && store.services.has(id) ? <RollbackButtons service={object} /> : null}
-      <h2>Events in the preceding hour</h2>
-      <Events about={id} since={String((atMs - HOUR_MS) / 1_000)} until={atMs} state="" />
-      <h2>Events since then</h2>
-      <Events about={id} since={String(atMs / 1_000)} state="" />
-    </section>
+    <>
+      <ServicesThen services={services} />
+      {created.length === 0 ? null : (
+        <Card title="Created since then">
+          <Table
+            label="new services"
+            rows={created}
+            id={({ id }) => id}
+            sortBy="Name"
+            pageSize={10}
+            columns={[
+              { title: "Name", value: ({ name }) => name },
+              { title: "Current image", type: "code", value: ({ image }) => image },
+            ]}
+          />
+        </Card>
+      )}
+    </>
+  );
+}
+
+function PastStack(props: { services: readonly HistoricalObject[]; name: string; atMs: number }) {
+  const { services, name, atMs } = props;
+  return (
+    <>
+      <Card title="Revision at that time">
+        <EarlierRevision name={name} atMs={atMs} />
+      </Card>
+      <ServicesThen
+        services={services.filter(({ id }) => store.services.get(id)?.stack === name)}
+      />
+    </>
+  );
+}
+
+/** Shows the revision that a stack had at `atMs`, with a button to roll back to it. */
+export function EarlierRevision({ name, atMs }: { name: string; atMs: number }) {
+  const { response, problem } = useResponse<StackRevisions>(`stacks/${encodeURIComponent(name)}`);
+  if (!response) return <span class="quiet">{problem || "Loading…"}</span>;
+  const revision = response.revisions.findLast((each) => each.atMs <= atMs);
+  if (!revision) return <span class="quiet">No stored revision</span>;
+  const isCurrent = revision === response.revisions.at(-1);
+  return (
+    <div class="actions">
+      <span>{`Revision ${revision.number}${isCurrent ? ", which is still current" : ""}`}</span>
+      {isCurrent ? null : <RollbackButton name={name} revision={revision.number} />}
+    </div>
+  );
+}
+
+function PastObject(props: { object: HistoricalObject | undefined; id: string; atMs: number }) {
+  const { object, id, atMs } = props;
+  return (
+    <>
+      <Card>
+        {object ? (
+          <Facts facts={factsOf(object)} />
+        ) : (
+          <Empty title="It did not exist at that time" />
+        )}
+      </Card>
+      <Card title="Events in the preceding hour">
+        <Events about={id} since={String((atMs - HOUR_MS) / 1_000)} untilMs={atMs} />
+      </Card>
+      <Card title="Events since then">
+        <Events about={id} since={String(atMs / 1_000)} />
+      </Card>
+    </>
   );
 }
 
 /** Buttons that restore an existing service's earlier image or replica count. */
-function RollbackButtons({ service: { id, name, was, is } }: { service: HistoricalObject }) {
-  const image = was["image"];
-  const replicas = was["replicas"];
-  const done = () => travelTo(undefined);
+function RestoreButtons({ service: { id, name, was, is = {} } }: { service: HistoricalObject }) {
+  const { image, replicas } = was;
+  const leaveHistory = () => travelTo(undefined);
   return (
-    <p class="links">
-      {image === undefined || valueOf("image", was) === valueOf("image", is ?? {}) ? null : (
+    <>
+      {image === undefined || valueOf("image", was) === valueOf("image", is) ? null : (
         <ActionButton
-          label={`Roll back to ${valueOf("image", was)}`}
-          confirmation={`Update ${name} to the image it had then, using its update settings?`}
+          key="image"
+          role="steer"
+          label="Restore image"
+          title={`Restore the image of ${name}?`}
           action={{ do: "image", service: id, image }}
-          onDone={done}
-        />
+          done={`Updating ${name}`}
+          onDone={leaveHistory}
+        >
+          <p>{`A rolling update replaces ${valueOf("image", is) ?? "the current image"} with ${valueOf("image", was)}. The service's other settings stay as they are now.`}</p>
+        </ActionButton>
       )}
-      {replicas === undefined || replicas === is?.["replicas"] ? null : (
+      {replicas === undefined || replicas === is["replicas"] ? null : (
         <ActionButton
-          label={`Scale back to ${count(Number(replicas), "task")}`}
-          confirmation={`Scale from ${is?.["replicas"] ?? "none"} to ${replicas} tasks?`}
+          key="replicas"
+          role="run"
+          label="Restore replica count"
+          title={`Scale ${name} back?`}
           action={{ do: "scale", service: id, replicas: Number(replicas) }}
-          onDone={done}
-        />
+          done={`Scaling ${name} to ${count(Number(replicas), "replica")}`}
+          onDone={leaveHistory}
+        >
+          <p>{`The replica count changes from ${is["replicas"] ?? "none"} to ${replicas}.`}</p>
+        </ActionButton>
       )}
-    </p>
+    </>
   );
 }
 
-function rowsOf({ was, is }: HistoricalObject): (readonly [string, Child])[] {
-  return Object.keys({ ...is, ...was }).flatMap((fact) => {
-    const name = NAMES[fact];
-    if (name === undefined) return [];
-    const [before, since] = [valueOf(fact, was), is && valueOf(fact, is)];
-    const text = is ? ` (now ${since ?? "none"})` : " (since removed)";
-    return [
-      [
-        name,
+function factsOf({ was, is }: HistoricalObject): (readonly [string, Child])[] {
+  return Object.entries(FIELDS)
+    .filter(([field]) => (was[field] ?? is?.[field]) !== undefined)
+    .map(([field, title]) => {
+      const [before, now] = [valueOf(field, was), is && valueOf(field, is)];
+      const change = is ? ` (now ${now ?? "none"})` : " (since removed)";
+      return [
+        title,
         <>
           {before ?? "unknown"}
-          {before === since ? null : <span class="quiet">{text}</span>}
+          {before === now ? null : <span class="quiet">{change}</span>}
         </>,
-      ] as const,
-    ];
-  });
+      ];
+    });
 }
 
-function valueOf(name: string, facts: HistoricalObject["was"]): string | undefined {
-  const value = facts[name];
-  return name === "image" ? value?.replace(/@sha256:[0-9a-f]+$/, "") : value;
+function valueOf(field: string, attributes: HistoricalObject["was"]): string | undefined {
+  const value = attributes[field];
+  return field === "image" ? value?.replace(/@sha256:[0-9a-f]+$/, "") : value;
 }
 
-/**
- * Describes how the object has changed between the selected time (`was`) and now (`is`). An example result is "now 5
- * desired, nginx:2". Returns an empty string if the object is unchanged.
- */
+/** Describes the changes since the selected time, such as `now nginx:2, 5 replicas`. Empty if there are none. */
 function sinceText({ was, is }: HistoricalObject): string {
-  if (!is) return "removed since";
-  const others = Object.keys(NAMES)
-    .filter((name) => valueOf(name, was) !== valueOf(name, is) && is[name] !== undefined)
-    .map((name) => (name === "replicas" ? `${is[name]} desired` : valueOf(name, is)));
-  return others.length === 0 ? "" : `now ${others.join(", ")}`;
+  if (!is) return "removed";
+  const changes = Object.keys(FIELDS)
+    .filter((field) => valueOf(field, was) !== valueOf(field, is) && is[field] !== undefined)
+    .map((field) =>
+      field === "replicas" ? count(Number(is[field]), "replica") : valueOf(field, is),
+    );
+  return changes.length === 0 ? "" : `now ${changes.join(", ")}`;
 }
 
-function stateThen({ was }: HistoricalObject): string {
-  const { state = "state unknown", availability = "active" } = was;
-  return stateOf({ state, availability } as Parameters<typeof stateOf>[0]);
-}
-
-function severityThen({ was }: HistoricalObject): Severity {
-  if (was["state"] === "down") return "bad";
-  return was["state"] === "ready" && was["availability"] === "active" ? "good" : "warning";
-}
-
-function sortedByName(objects: readonly HistoricalObject[]): HistoricalObject[] {
-  return objects.toSorted((a, b) => a.name.localeCompare(b.name, undefined, { numeric: true }));
-}
-
-function RetentionNote({ text }: { text: string }) {
-  return <p class="quiet">{text}</p>;
+function statusThen({ was }: HistoricalObject): Status {
+  const { state = "unknown", availability = "active" } = was;
+  return nodeStatus({ state, availability } as OverviewNode);
 }

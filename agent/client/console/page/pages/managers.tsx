@@ -1,100 +1,171 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
-import type { ClusterState } from "../../messages/cluster.ts";
+import { sizeText } from "../../../../../core/size-text.ts";
+import type { Status } from "../../../../health/alert.ts";
+import { count } from "../../cluster-state.ts";
+import type { ManagerState } from "../../messages/cluster.ts";
 import type { ManagersResponse } from "../../messages/nodes.ts";
-import { toleratedFailures } from "../../alerts.ts";
-import type { Severity } from "../../severity.ts";
-import { ago, Facts, Mark, useResponse } from "../ui/parts.tsx";
-import { store } from "../ui/store.ts";
+import { toleratedFailures } from "../../node-changes.ts";
+import {
+  Badge,
+  Card,
+  type Column,
+  Empty,
+  Facts,
+  href,
+  Notice,
+  Page,
+  statusRank,
+  store,
+  Table,
+  Time,
+  useEvery,
+} from "../ui/index.ts";
 
-/**
- * The page shows a warning this long before the API certificate expires, because that certificate is not renewed
- * automatically.
- */
+const PERIOD_MS = 10_000;
+/** The API certificate is not renewed automatically, so the page warns this long before it expires. */
 const EXPIRY_WARNING_MS = 30 * 86_400_000;
 
-/** Shows the managers. Their details are reloaded whenever `state` changes. */
-export function ManagersPage({ state }: { state: string }) {
-  const { response, problem } = useResponse<ManagersResponse>("managers", state);
-  const { cluster } = store;
-  if (!cluster) return <p>No information about the managers.</p>;
-  const reports = new Map(response?.managers.map((manager) => [manager.nodeId, manager]));
-  const backup = response?.backedUpAtMs;
+type Manager = ManagerState & Partial<ManagersResponse["managers"][number]>;
+
+export function ManagersPage() {
+  const { response, problem } = useEvery<ManagersResponse>("managers", PERIOD_MS);
+  const voters = store.cluster?.managers ?? [];
+  const reports = new Map(response?.managers.map((report) => [report.nodeId, report]));
+  const voterIds = new Set(voters.map(({ nodeId }) => nodeId));
+  // The cluster state is newer than the reports, so it decides the leader and the reachability.
+  const managers: Manager[] = [
+    ...voters.map((voter) => ({ ...reports.get(voter.nodeId), ...voter })),
+    ...[...reports.values()].filter(({ nodeId, isLearner }) => isLearner && !voterIds.has(nodeId)),
+  ];
+  if (voters.length === 0) {
+    return (
+      <Page title="Managers">
+        <Card>
+          <Empty title="No information about the managers">{problem}</Empty>
+        </Card>
+      </Page>
+    );
+  }
+  const leader = voters.find(({ isLeader }) => isLeader);
+  const tolerated = toleratedFailures(voters);
+  const reachable = voters.filter(({ isReachable }) => isReachable).length;
+  const backupMs = response?.backedUpAtMs;
+  const noBackup = response ? "None recorded" : "Unknown";
+  const versions = new Set(managers.flatMap(({ status }) => status?.version ?? []));
   return (
-    <section>
-      <h1>Managers</h1>
-      <p>{faultToleranceText(cluster)}</p>
-      <Facts
-        facts={[
-          ["Last backup", backup === undefined ? "none recorded" : `${ago(backup)} ago`],
-          ["Versions", versionsOf(response) || `shoal ${cluster.version}`],
-        ]}
-      />
-      <ul class="rows">
-        {cluster.managers.map(({ nodeId, isLeader, isReachable }) => {
-          const report = reports.get(nodeId);
-          return (
-            <li key={nodeId}>
-              <Mark severity={isReachable ? severityOf(report) : "bad"} />
-              <a href={`#host/${nodeId}`}>{store.nodes.get(nodeId)?.name ?? nodeId}</a>
-              <span>{isLeader ? "leader" : isReachable ? "follower" : "unreachable"}</span>
-              {detailTexts(report).map((text) => (
-                <span key={text} class="quiet">
-                  {text}
-                </span>
-              ))}
-            </li>
-          );
-        })}
-      </ul>
-      {problem === "" ? null : <p class="problem">{problem}</p>}
-      {response && backup === undefined ? (
-        <p class="fix">Create a backup with "shoal backup".</p>
-      ) : null}
-      {cluster.managers.length < 3 ? (
-        <p class="fix">
-          Three managers tolerate one failure. Promote more nodes for high availability.
-        </p>
-      ) : null}
-    </section>
+    <Page title="Managers" description="The managers replicate the cluster's state with Raft.">
+      <QuorumNotice voters={voters} />
+      {problem === "" ? null : (
+        <Notice level="warning" title="Failed to load the managers' details">
+          {problem}
+        </Notice>
+      )}
+      <Card>
+        <Facts
+          facts={[
+            ["Leader", leader ? nodeLink(leader) : "None"],
+            ["Reachable", `${reachable} of ${voters.length}`],
+            ["Tolerated failures", tolerated < 0 ? "Quorum lost" : count(tolerated, "manager")],
+            ["Last cluster backup", backupMs === undefined ? noBackup : <Time atMs={backupMs} />],
+            ["Version", [...versions].join(", ") || store.cluster?.version],
+          ]}
+        />
+        {response && backupMs === undefined ? (
+          <small>
+            Back up the cluster's state with <code>shoal backup</code>.
+          </small>
+        ) : null}
+      </Card>
+      <Card>
+        <Table
+          label="managers"
+          rows={managers}
+          columns={COLUMNS}
+          id={({ nodeId }) => nodeId}
+          sortBy="Name"
+        />
+      </Card>
+    </Page>
   );
 }
 
-function faultToleranceText(cluster: ClusterState): string {
-  const tolerated = toleratedFailures(cluster);
-  if (tolerated < 0)
-    return "Quorum is lost: the cluster cannot be changed. Running tasks are not affected.";
-  if (tolerated === 0) return "The cluster loses quorum if one manager fails.";
-  return `${tolerated} ${tolerated === 1 ? "manager" : "managers"} can fail without losing quorum.`;
+function QuorumNotice({ voters }: { voters: readonly ManagerState[] }) {
+  const tolerated = toleratedFailures(voters);
+  if (tolerated < 0 || !voters.some(({ isLeader }) => isLeader)) {
+    return (
+      <Notice level="critical" title={tolerated < 0 ? "Quorum is lost" : "There is no leader"}>
+        The cluster cannot be changed. Running tasks are not affected.
+      </Notice>
+    );
+  }
+  if (tolerated > 0) return null;
+  const isComplete = voters.every(({ isReachable }) => isReachable);
+  return (
+    <Notice
+      level={isComplete ? "info" : "warning"}
+      title="The cluster loses its quorum if one manager fails"
+    >
+      {isComplete
+        ? "Three managers tolerate one failure. Promote more nodes for high availability."
+        : "Repair the unreachable managers, or demote them and promote other nodes."}
+    </Notice>
+  );
 }
 
-type ManagerReport = ManagersResponse["managers"][number] | undefined;
-
-function severityOf(report: ManagerReport): Severity {
-  const { disk, certificateEndMs, apiCertificateEndMs, error } = report?.status ?? {};
-  const isWithin = (atMs: number | undefined, ms: number) =>
-    atMs !== undefined && atMs - Date.now() < ms;
-  if (disk?.state === "critical" || isWithin(certificateEndMs, 0)) return "bad";
-  const isNear = isWithin(apiCertificateEndMs, EXPIRY_WARNING_MS);
-  return disk?.state === "low" || isNear || error !== undefined ? "warning" : "good";
+function nameOf({ nodeId, name }: Manager): string {
+  return store.nodes.get(nodeId)?.name ?? name ?? nodeId;
 }
 
-function detailTexts(report: ManagerReport): string[] {
-  if (!report?.status) return report?.problem === undefined ? [] : [report.problem];
-  const { version, disk, certificateEndMs, apiCertificateEndMs, error } = report.status;
-  const until = (label: string, atMs: number | undefined) =>
-    atMs === undefined ? [] : [`${label} expires ${new Date(atMs).toLocaleDateString()}`];
-  return [
-    ...(error === undefined ? [] : [error]),
-    version,
-    ...(disk ? [`${(disk.freeBytes / 1e9).toFixed(1)} GB free`] : []),
-    ...until("certificate", certificateEndMs),
-    ...until("API certificate", apiCertificateEndMs),
-  ];
+function nodeLink(manager: Manager) {
+  return <a href={href("node", manager.nodeId)}>{nameOf(manager)}</a>;
 }
 
-/** Lists the managers' distinct versions. There are several during an upgrade. */
-function versionsOf(response: ManagersResponse | undefined): string {
-  const versions = response?.managers.flatMap(({ status }) => status?.version ?? []) ?? [];
-  return [...new Set(versions)].map((version) => `shoal ${version}`).join(", ");
+function statusOf({ isReachable, status }: Manager): Status {
+  if (!isReachable) return { level: "critical", label: "Unreachable" };
+  const { disk, certificateEndMs, apiCertificateEndMs, error } = status ?? {};
+  const expiresWithin = (ms: number, atMs = Number.POSITIVE_INFINITY) => atMs - Date.now() < ms;
+  if (disk?.state === "critical") return { level: "critical", label: "Disk full" };
+  if (expiresWithin(0, certificateEndMs) || expiresWithin(0, apiCertificateEndMs))
+    return { level: "critical", label: "Certificate expired" };
+  if (error !== undefined) return { level: "warning", label: "Error" };
+  if (disk?.state === "low") return { level: "warning", label: "Disk low" };
+  if (expiresWithin(EXPIRY_WARNING_MS, apiCertificateEndMs))
+    return { level: "warning", label: "Certificate expiring" };
+  return { level: status ? "healthy" : "unknown", label: "Reachable" };
 }
+
+function expiryColumn(
+  title: string,
+  field: "certificateEndMs" | "apiCertificateEndMs",
+): Column<Manager> {
+  return {
+    title,
+    value: ({ status }) => status?.[field],
+    cell: ({ status }) => <Time atMs={status?.[field]} />,
+  };
+}
+
+const COLUMNS: Column<Manager>[] = [
+  { title: "Name", value: nameOf, cell: nodeLink },
+  {
+    title: "Status",
+    value: (manager) => statusRank(statusOf(manager)),
+    cell: (manager) => <Badge {...statusOf(manager)} />,
+  },
+  {
+    title: "Raft role",
+    value: ({ isLeader, isLearner }) => (isLeader ? "Leader" : isLearner ? "Learner" : "Follower"),
+  },
+  { title: "Address", value: ({ nodeId }) => store.nodes.get(nodeId)?.addr, isMinor: true },
+  { title: "Version", value: ({ status }) => status?.version },
+  {
+    title: "Free disk",
+    type: "number",
+    value: ({ status }) => status?.disk?.freeBytes,
+    cell: ({ status }) => (status?.disk ? sizeText(status.disk.freeBytes) : null),
+  },
+  expiryColumn("Certificate expires", "certificateEndMs"),
+  expiryColumn("API certificate expires", "apiCertificateEndMs"),
+  { title: "Problem", type: "text", cell: ({ status, problem }) => status?.error ?? problem },
+];

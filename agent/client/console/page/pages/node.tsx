@@ -1,147 +1,210 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The page of one host: its state, and the effect of draining it. */
-import type { OverviewTask } from "../../../../specs/overview.ts";
+/** The page of one node: its state, capacity, tasks, metrics and events. */
+import { sizeText } from "../../../../../core/size-text.ts";
+import type { HostUsage } from "../../../../../net/rpc/methods.ts";
+import { nodeStatus } from "../../../../health/status.ts";
+import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
-import { toleratedFailures } from "../../alerts.ts";
-import { nodeSeverity, stateOf } from "../../severity.ts";
-import { Events } from "./events.tsx";
-import { ActionButton, Facts, Mark, useFirst } from "../ui/parts.tsx";
-import { store } from "../ui/store.ts";
+import type { NodeDetails } from "../../messages/nodes.ts";
+import { percentText } from "../../usage.ts";
+import {
+  Card,
+  Columns,
+  Empty,
+  Facts,
+  href,
+  Meter,
+  NotFound,
+  Notice,
+  Page,
+  session,
+  store,
+  Table,
+  Tabs,
+  Time,
+  useEvery,
+} from "../ui/index.ts";
+import { AlertList } from "../widgets/alerts.tsx";
+import { Events } from "../widgets/events.tsx";
 import { TaskTable } from "../widgets/task-table.tsx";
 import { UsageCharts, useUsage } from "../widgets/usage.tsx";
+import { NodeActions } from "./node-actions.tsx";
+import { AVAILABILITIES, labelTags, labelTexts, roleText } from "./nodes.tsx";
 
-const TASKS_SHOWN = 200;
+const DETAILS_PERIOD_MS = 5_000;
+const PARENT = { title: "Nodes", to: href("nodes") };
 
-/** Returns the replicated services whose running tasks are all on this host. */
-function servicesOnlyOnHost(tasks: readonly OverviewTask[]): string[] {
-  const services = new Set(tasks.map((task) => task.serviceId));
-  return [...services].flatMap((id) => {
-    const service = store.services.get(id);
-    const runningCount = tasks.filter(
-      (task) => task.serviceId === id && task.state === "running",
-    ).length;
-    return service &&
-      runningCount > 0 &&
-      service.mode === "replicated" &&
-      service.running <= runningCount
-      ? [service.name]
-      : [];
-  });
+type NodeProps = { node: OverviewNode; tasks: readonly OverviewTask[] };
+
+export function NodePage({ id, tab }: { id: string; tab: string }) {
+  const node = store.nodes.get(id);
+  if (!node) return <NotFound what="Node" parent={PARENT} />;
+  const tasks = [...store.tasks.values()].filter(({ nodeId }) => nodeId === id);
+  const events = () => (
+    <Card>
+      <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
+    </Card>
+  );
+  return (
+    <Page
+      title={node.name}
+      parents={[PARENT]}
+      status={nodeStatus(node)}
+      actions={<NodeActions node={node} tasks={tasks} />}
+    >
+      <Tabs
+        path={["node", id]}
+        current={tab}
+        tabs={[
+          { id: "overview", title: "Overview", show: () => <Overview node={node} tasks={tasks} /> },
+          { id: "tasks", title: "Tasks", show: () => <Tasks node={node} tasks={tasks} /> },
+          { id: "metrics", title: "Metrics", show: () => <Metrics node={node} /> },
+          { id: "events", title: "Events", show: events },
+        ]}
+      />
+    </Page>
+  );
 }
 
-/**
- * Returns the warnings to show before draining a host: tasks with local volumes cannot take their data to another host.
- */
-function volumeWarnings(tasks: readonly OverviewTask[]): string[] {
-  const services = [...new Set(tasks.map(({ serviceId }) => serviceId))].flatMap(
-    (id) => store.services.get(id) ?? [],
+function Overview({ node, tasks }: NodeProps) {
+  const { id } = node;
+  const details = useEvery<NodeDetails>(`nodes/${encodeURIComponent(id)}`, DETAILS_PERIOD_MS);
+  const { message = node.message, platform, joinedAtMs, engineLabels } = details.response ?? {};
+  const alerts = (store.health?.alerts ?? []).flatMap((root) =>
+    root.subject.id === id ? [root] : root.consequences.filter(({ subject }) => subject.id === id),
   );
-  const names = (isWaiting: boolean) =>
-    services
-      .filter(
-        (service) =>
-          (service.isStateful === true) === isWaiting && (isWaiting || service.localVolumes),
-      )
-      .map(({ name, localVolumes = [] }) => [name, ...localVolumes].join(" "))
-      .join(", ");
-  const [moved, waiting] = [names(false), names(true)];
+  return (
+    <>
+      <AlertList alerts={alerts} />
+      {message === "" || alerts.length > 0 ? null : <Notice title="Status">{message}</Notice>}
+      <Card title="Details">
+        <Facts
+          facts={[
+            ["Role", roleText(node)],
+            ["Availability", AVAILABILITIES[node.availability]],
+            ["Tasks", <a href={href("node", id, "tasks")}>{count(tasks.length, "task")}</a>],
+            ["Address", node.addr || "Unknown"],
+            ["Docker Engine", node.engine || "Unknown"],
+            ["Platform", platform || undefined],
+            ["Joined", joinedAtMs === undefined ? undefined : <Time atMs={joinedAtMs} />],
+            ["ID", <code>{id}</code>],
+          ]}
+        />
+      </Card>
+      <Columns>
+        <Capacity node={node} />
+        <Labels labels={node.labels} engineLabels={engineLabels ?? {}} />
+      </Columns>
+    </>
+  );
+}
+
+type Resource = {
+  name: string;
+  /** Zero or undefined if the node has not reported it. */
+  total: number | undefined;
+  used: number | undefined;
+  reserved?: number | undefined;
+  text: (amount: number) => string;
+};
+
+function resourcesOf(node: OverviewNode, host: HostUsage | undefined): Resource[] {
+  const space = host?.space;
   return [
-    ...(moved === ""
-      ? []
-      : [
-          `These services restart on other hosts without the data in their local volumes: ${moved}.`,
-        ]),
-    ...(waiting === ""
-      ? []
-      : [
-          `These stateful services are pinned to this host and stop until it is reactivated: ${waiting}.`,
-        ]),
+    {
+      name: "CPU",
+      total: node.cpus,
+      used: host?.cpus,
+      reserved: undefined,
+      text: (cpus) => count(Number(cpus.toFixed(2)), "CPU"),
+    },
+    {
+      name: "Memory",
+      total: host?.memoryLimitBytes ?? node.memoryBytes,
+      used: host?.memoryBytes,
+      reserved: undefined,
+      text: sizeText,
+    },
+    {
+      name: "Disk",
+      total: space?.sizeBytes,
+      used: space && space.sizeBytes - space.freeBytes,
+      text: sizeText,
+    },
   ];
 }
 
-/** Describes the quorum that remains after demoting this manager. */
-function demotionText(id: string): string {
-  const { cluster } = store;
-  if (!cluster) return "";
-  const managers = cluster.managers.filter(({ nodeId }) => nodeId !== id);
-  const left = `${count(managers.length, "manager")} ${managers.length === 1 ? "is" : "are"} left`;
-  const tolerated = toleratedFailures({ ...cluster, managers });
-  if (managers.length === 0) return "This is the only manager. Promote another node first.";
-  if (tolerated < 0) return `${left}, but too few are reachable: the cluster would lose quorum.`;
-  return tolerated === 0
-    ? `${left}. Losing one more would lose quorum.`
-    : `${left}, of which ${tolerated} can fail without losing quorum.`;
+function meterOf({ total, text }: Resource, amount: number | undefined) {
+  if (amount === undefined || !total) return <Meter share={undefined} text="" />;
+  return <Meter share={amount / total} text={`${text(amount)} (${percentText(amount / total)})`} />;
 }
 
-export function HostPage({ id }: { id: string }) {
-  const usage = useUsage("nodes", id);
-  const node = store.nodes.get(id);
-  const tasks = [...store.tasks.values()].filter(({ nodeId }) => nodeId === id);
-  const [shown, more] = useFirst(tasks, TASKS_SHOWN);
-  if (!node) return <p>This host no longer exists.</p>;
-  const only = servicesOnlyOnHost(tasks);
-  const drain = [
-    `${count(tasks.length, "task")} will move to other hosts.`,
-    ...(only.length > 0
-      ? [`These services run only on this host and will be interrupted: ${only.join(", ")}.`]
-      : []),
-    ...volumeWarnings(tasks),
-  ].join(" ");
+function Capacity({ node }: { node: OverviewNode }) {
+  const { response, problem } = useUsage("nodes", node.id);
+  const reason = problem || response?.problem;
+  const isLoading = response === undefined && problem === "";
   return (
-    <section>
-      <h1>
-        <Mark severity={nodeSeverity(node, tasks, Date.now())} /> {node.name}
-      </h1>
-      <Facts
-        facts={[
-          ["State", `${stateOf(node)}${node.message ? `: ${node.message}` : ""}`],
-          ["Role", node.role],
-          ["Address", node.addr],
-          ["Engine", node.engine],
-          ["Size", `${node.cpus} CPUs, ${(node.memoryBytes / 2 ** 30).toFixed(1)} GiB`],
-          [
-            "Labels",
-            Object.entries(node.labels)
-              .map(([name, value]) => `${name}=${value}`)
-              .join(" ") || "none",
-          ],
-        ]}
-      />
-      <p class="links">
-        {node.availability === "active" ? (
-          <ActionButton
-            label="Drain"
-            confirmation={drain}
-            action={{ do: "availability", node: id, to: "drain" }}
-          />
-        ) : (
-          <ActionButton
-            label="Activate"
-            confirmation="New tasks can be scheduled on this host."
-            action={{ do: "availability", node: id, to: "active" }}
-          />
-        )}
-        {node.role === "worker" ? (
-          <ActionButton
-            label="Promote to manager"
-            confirmation="The node gets a Raft vote and a copy of the cluster's state."
-            action={{ do: "role", node: id, to: "manager" }}
-          />
-        ) : (
-          <ActionButton
-            label="Demote to worker"
-            confirmation={demotionText(id)}
-            action={{ do: "role", node: id, to: "worker" }}
-          />
-        )}
-      </p>
-      <h2>Resource usage</h2>
-      <UsageCharts found={usage} cpus={node.cpus} memoryBytes={node.memoryBytes} />
-      <h2>Events</h2>
-      <Events about={id} state={`${node.state} ${node.availability} ${node.role}`} />
-      <h2>Tasks</h2>
-      <TaskTable tasks={shown} uses={usage.response?.tasks ?? []} hide="node" />
-      {more}
-    </section>
+    <Card title="Capacity">
+      <div class="node-table">
+        <Table
+          label="resources"
+          rows={resourcesOf(node, reason ? undefined : response?.now)}
+          id={({ name }) => name}
+          columns={[
+            { title: "Resource", cell: ({ name }) => name },
+            { title: "Total", cell: ({ total, text }) => (total ? text(total) : "–") },
+            { title: "Used", cell: (row) => (isLoading ? "…" : meterOf(row, row.used)) },
+            {
+              title: "Reserved",
+              cell: (row) => ("reserved" in row ? meterOf(row, row.reserved) : "–"),
+            },
+          ]}
+        />
+      </div>
+      {reason ? <small>{`Usage is unavailable: ${reason}`}</small> : null}
+    </Card>
   );
+}
+
+function Labels(props: Record<"labels" | "engineLabels", Record<string, string>>) {
+  const [labels, engineLabels] = [labelTexts(props.labels), labelTexts(props.engineLabels)];
+  return (
+    <Card title="Labels">
+      {labels.length === 0 ? (
+        <Empty title="No labels">
+          Services select nodes by label, with constraints such as{" "}
+          <code>node.labels.site==north</code>.
+        </Empty>
+      ) : (
+        <div>{labelTags(labels)}</div>
+      )}
+      {engineLabels.length === 0 ? null : (
+        <>
+          <h3>Docker Engine labels</h3>
+          <div>{labelTags(engineLabels)}</div>
+        </>
+      )}
+    </Card>
+  );
+}
+
+function Tasks({ node, tasks }: NodeProps) {
+  const { response, problem } = useUsage("nodes", node.id);
+  return (
+    <>
+      {node.state === "ready" || tasks.length === 0 ? null : (
+        <Notice level="warning" title="The state of these tasks is unknown">
+          The node is not reporting. Its containers may still be running.
+        </Notice>
+      )}
+      <Card>
+        <TaskTable tasks={tasks} uses={(problem === "" && response?.tasks) || []} hide="node" />
+        {session.stacks ? <small>Only the tasks of your stacks are shown.</small> : null}
+      </Card>
+    </>
+  );
+}
+
+function Metrics({ node: { id, cpus, memoryBytes } }: { node: OverviewNode }) {
+  return <UsageCharts found={useUsage("nodes", id)} cpus={cpus} memoryBytes={memoryBytes} />;
 }

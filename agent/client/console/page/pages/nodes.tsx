@@ -1,124 +1,229 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The page that shows all hosts, one cell per host. */
-import { useMemo, useState } from "hono/jsx/dom";
+/** The table of all nodes, with totals for each value of a label. */
+import { type Child, useMemo, useState } from "hono/jsx/dom";
+import type { HostUsage } from "../../../../../net/rpc/methods.ts";
+import type { Status } from "../../../../health/alert.ts";
+import { nodeStatus } from "../../../../health/status.ts";
+import type { OverviewNode } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
-import { nodeSeverity, stateOf } from "../../severity.ts";
-import type { NodeUsage } from "../../../../../net/rpc/methods.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";
-import { percentText, sharesOf } from "../../usage.ts";
-import { useEvery } from "../ui/parts.tsx";
-import { store } from "../ui/store.ts";
-
-/** Above this number of hosts, cells are shown without names. */
-export const NAMED_MAX = 100;
+import { percentText } from "../../usage.ts";
+import {
+  Badge,
+  Button,
+  Card,
+  type Column,
+  href,
+  Meter,
+  Notice,
+  Page,
+  SelectField,
+  statusRank,
+  store,
+  Table,
+  Tag,
+  useEvery,
+} from "../ui/index.ts";
 
 const USAGE_PERIOD_MS = 5_000;
-const LEGEND = "A stronger colour means higher CPU or memory usage.";
-/** The number of colour shades that indicate a host's load. */
-const STEPS = 5;
+const LABELS_PER_ROW = 3;
 
-type Load = { cpu: number; memory: number; text: string; step: number };
+export const AVAILABILITIES = { active: "Active", pause: "Pause", drain: "Drain" } as const;
 
-/** Returns the load of each host that reported its usage. */
-function loadsOf(nodes: readonly NodeUsage[]): Map<string, Load> {
-  const loads = new Map<string, Load>();
-  for (const { nodeId, host } of nodes) {
-    const node = store.nodes.get(nodeId);
-    if (!host || !node) continue;
-    const { cpu, memory } = sharesOf(host, node.cpus, node.memoryBytes);
-    const step = Math.min(STEPS - 1, Math.floor(Math.max(cpu, memory) * STEPS));
-    const text = `CPU ${percentText(cpu)}, memory ${percentText(memory)}`;
-    loads.set(nodeId, { cpu, memory, step, text });
-  }
-  return loads;
+export function roleText({ id, role }: OverviewNode): string {
+  if (role === "worker") return "Worker";
+  const isLeader = store.cluster?.managers.some((each) => each.nodeId === id && each.isLeader);
+  return isLeader ? "Manager (leader)" : "Manager";
 }
 
-function Bar({ name, share }: { name: string; share: number | undefined }) {
-  return (
-    <span class="bar">
-      <span>{name}</span>
-      <b>{share === undefined ? "no data" : percentText(share)}</b>
-      {share === undefined ? null : <progress max={1} value={share} aria-hidden="true" />}
-    </span>
-  );
+export function labelTexts(labels: Record<string, string>): string[] {
+  return Object.entries(labels)
+    .map(([name, value]) => (value === "" ? name : `${name}=${value}`))
+    .toSorted();
 }
 
-export function HostsPage() {
+export function labelTags(texts: readonly string[]): Child {
+  return texts.map((text) => <Tag key={text}>{text}</Tag>);
+}
+
+type Row = { node: OverviewNode; status: Status; taskCount: number; host: HostUsage | undefined };
+/** The nodes that have the same value of a label. `title` is `site=north`, or `without site`. */
+type Group = { title: string; rows: Row[] };
+
+export function NodesPage() {
   const [label, setLabel] = useState("");
-  const nodes = [...store.nodes.values()].toSorted((a, b) =>
-    a.name.localeCompare(b.name, undefined, { numeric: true }),
-  );
-  const byNode = Map.groupBy(store.tasks.values(), (task) => task.nodeId);
-  const labels = [...new Set(nodes.flatMap((node) => Object.keys(node.labels)))].toSorted();
-  const rest = `without ${label}`;
-  const groups = [
-    ...Map.groupBy(nodes, (node) => (label === "" ? "" : (node.labels[label] ?? rest))),
-  ].toSorted(
-    ([a], [b]) =>
-      Number(a === rest) - Number(b === rest) || a.localeCompare(b, undefined, { numeric: true }),
-  );
-  const isSmall = nodes.length > NAMED_MAX;
+  const [groupTitle, setGroupTitle] = useState("");
   const { response, problem } = useEvery<ClusterUsage>("use", USAGE_PERIOD_MS);
-  // Memoized, because the page is rendered on every cluster change, but usage changes only every few seconds.
-  const loads = useMemo(() => loadsOf(response?.nodes ?? []), [response]);
+  const hosts = useMemo(
+    () => new Map(response?.nodes.map(({ nodeId, host }) => [nodeId, host])),
+    [response],
+  );
+  const tasks = Map.groupBy(store.tasks.values(), ({ nodeId }) => nodeId);
+  const rows = [...store.nodes.values()].map((node) => ({
+    node,
+    status: nodeStatus(node),
+    taskCount: tasks.get(node.id)?.length ?? 0,
+    host: problem === "" ? hosts.get(node.id) : undefined,
+  }));
+  const labels = [...new Set(rows.flatMap(({ node }) => Object.keys(node.labels)))].toSorted();
+  const groups = labels.includes(label) ? groupsOf(rows, label) : [];
+  const group = groups.find(({ title }) => title === groupTitle);
+  const ready = rows.filter(({ node }) => node.state === "ready").length;
+  const groupField = (
+    <div class="toolbar">
+      <SelectField
+        label="Group by label"
+        value={label}
+        options={["", ...labels].map((name) => [name, name || "None"])}
+        onChange={setLabel}
+      />
+    </div>
+  );
+  const groupFilter = group && (
+    <>
+      <Tag>{group.title}</Tag>
+      <Button label="Show all nodes" onClick={() => setGroupTitle("")} />
+    </>
+  );
   return (
-    <section>
-      <h1>Hosts</h1>
-      {labels.length === 0 ? null : (
-        <label class="group">
-          {"Grouped by "}
-          <select onChange={(event: Event) => setLabel((event.target as HTMLSelectElement).value)}>
-            <option value="">nothing</option>
-            {labels.map((name) => (
-              <option key={name} value={name}>
-                {name}
-              </option>
-            ))}
-          </select>
-        </label>
+    <Page
+      title="Nodes"
+      description={`${ready} of ${count(rows.length, "node")} ready`}
+      actions={labels.length === 0 ? null : groupField}
+    >
+      {problem === "" ? null : (
+        <Notice level="warning" title="Metrics unavailable">
+          {problem}
+        </Notice>
       )}
-      {problem === "" ? null : <p class="quiet">{`Metrics unavailable: ${problem}`}</p>}
-      {isSmall && problem === "" ? <p class="quiet">{LEGEND}</p> : null}
-      {groups.map(([group, members]) => (
-        <div key={group}>
-          {group === "" ? null : <h2>{group}</h2>}
-          <ul class={isSmall ? "cells small" : "cells"}>
-            {members.map((node) => {
-              const tasks = byNode.get(node.id) ?? [];
-              const severity = nodeSeverity(node, tasks, Date.now());
-              const load = loads.get(node.id);
-              const text = `${node.name}: ${stateOf(node)}, ${count(tasks.length, "task")}${load ? `, ${load.text}` : ""}`;
-              return (
-                <li key={node.id}>
-                  <a
-                    class={`cell ${severity} load${load?.step ?? (response ? "-unknown" : "")}`}
-                    href={`#host/${node.id}`}
-                    title={text}
-                    aria-label={text}
-                  >
-                    {isSmall ? null : (
-                      <>
-                        <b>{node.name}</b>
-                        <span>
-                          {node.state === "ready" && node.availability === "active"
-                            ? count(tasks.length, "task")
-                            : stateOf(node)}
-                        </span>
-                        {response ? (
-                          <>
-                            <Bar name="CPU" share={load?.cpu} />
-                            <Bar name="Memory" share={load?.memory} />
-                          </>
-                        ) : null}
-                      </>
-                    )}
-                  </a>
-                </li>
-              );
-            })}
-          </ul>
+      {groups.length === 0 ? null : <GroupTable groups={groups} onSelect={setGroupTitle} />}
+      <Card>
+        <div class="node-table">
+          <Table
+            label="nodes"
+            rows={group?.rows ?? rows}
+            columns={nodeColumns(response === undefined && problem === "")}
+            id={({ node }) => node.id}
+            search={searchText}
+            sortBy="Name"
+            toolbar={groupFilter}
+          />
         </div>
-      ))}
-    </section>
+      </Card>
+    </Page>
+  );
+}
+
+function groupsOf(rows: readonly Row[], label: string): Group[] {
+  const titleOf = ({ node: { labels } }: Row) =>
+    Object.hasOwn(labels, label) ? `${label}=${labels[label]}` : `without ${label}`;
+  return [...Map.groupBy(rows, titleOf)].map(([title, members]) => ({ title, rows: members }));
+}
+
+function searchText({ node, status }: Row): string {
+  const { id, name, availability, addr, engine, labels } = node;
+  const fields = [id, name, status.label, roleText(node), availability, addr, engine];
+  return [...fields, ...labelTexts(labels)].join(" ");
+}
+
+/** Returns the used and the total amount of each resource, for a node that has reported its usage. */
+const RESOURCES: Record<string, (host: HostUsage, node: OverviewNode) => [number, number]> = {
+  CPU: ({ cpus }, node) => [cpus, node.cpus],
+  Memory: (host, node) => [host.memoryBytes, host.memoryLimitBytes ?? node.memoryBytes],
+  Disk: ({ space }) => (space ? [space.sizeBytes - space.freeBytes, space.sizeBytes] : [0, 0]),
+};
+
+/** Returns a column for each resource, with the used share of the nodes that have reported their usage. */
+function usageColumns<T>(rowsOf: (item: T) => readonly Row[], isLoading = false): Column<T>[] {
+  return Object.entries(RESOURCES).map(([title, amounts]) => {
+    const value = (item: T) => {
+      const pairs = rowsOf(item).flatMap(({ host, node }) => (host ? [amounts(host, node)] : []));
+      const sum = (part: 0 | 1) => pairs.reduce((total, pair) => total + pair[part], 0);
+      return sum(1) > 0 ? Math.min(1, sum(0) / sum(1)) : undefined;
+    };
+    const cell = (item: T) => {
+      const share = value(item);
+      if (isLoading) return <span class="quiet">…</span>;
+      return <Meter share={share} text={percentText(share ?? 0)} />;
+    };
+    return { title, value, cell, isMinor: title === "Disk" };
+  });
+}
+
+function nodeColumns(isLoading: boolean): Column<Row>[] {
+  return [
+    {
+      title: "Name",
+      value: ({ node }) => node.name,
+      cell: ({ node }) => <a href={href("node", node.id)}>{node.name}</a>,
+    },
+    {
+      title: "Status",
+      value: ({ status }) => statusRank(status),
+      cell: ({ status }) => <Badge {...status} />,
+    },
+    { title: "Role", value: ({ node }) => roleText(node), isMinor: true },
+    {
+      title: "Availability",
+      value: ({ node }) => AVAILABILITIES[node.availability],
+      isMinor: true,
+    },
+    { title: "Address", value: ({ node }) => node.addr, isMinor: true },
+    { title: "Engine", value: ({ node }) => node.engine, isMinor: true },
+    { title: "Tasks", type: "number", value: ({ taskCount }) => taskCount },
+    ...usageColumns<Row>((row) => [row], isLoading),
+    { title: "Labels", type: "text", cell: labelsCell, isMinor: true },
+  ];
+}
+
+function labelsCell({ node }: Row): Child {
+  const texts = labelTexts(node.labels);
+  const hidden = texts.slice(LABELS_PER_ROW);
+  return (
+    <>
+      {labelTags(texts.slice(0, LABELS_PER_ROW))}
+      {hidden.length === 0 ? null : (
+        <small title={hidden.join("\n")}>{`+${hidden.length} more`}</small>
+      )}
+    </>
+  );
+}
+
+function GroupTable(props: { groups: readonly Group[]; onSelect: (title: string) => void }) {
+  const readyCount = ({ rows }: Group) => rows.filter(({ node }) => node.state === "ready").length;
+  const readiness = (group: Group): Status => ({
+    level: readyCount(group) === group.rows.length ? "healthy" : "warning",
+    label: `${readyCount(group)} of ${group.rows.length} ready`,
+  });
+  const columns: Column<Group>[] = [
+    { title: "Group", type: "text", value: ({ title }) => title },
+    {
+      title: "Nodes",
+      value: (group) => readyCount(group) / group.rows.length,
+      cell: (group) => <Badge {...readiness(group)} />,
+    },
+    {
+      title: "Tasks",
+      type: "number",
+      value: ({ rows }) => rows.reduce((sum, { taskCount }) => sum + taskCount, 0),
+    },
+    ...usageColumns<Group>(({ rows }) => rows).map((column) => ({ ...column, isMinor: true })),
+    {
+      title: "Actions",
+      type: "actions",
+      cell: ({ title }) => <Button label="Show nodes" onClick={() => props.onSelect(title)} />,
+    },
+  ];
+  return (
+    <Card>
+      <Table
+        label="groups"
+        rows={props.groups}
+        columns={columns}
+        id={({ title }) => title}
+        sortBy="Group"
+        pageSize={10}
+      />
+    </Card>
   );
 }

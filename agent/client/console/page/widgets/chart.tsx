@@ -4,8 +4,7 @@ import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
 import { type ChartUnit, nearestPoint, peakOf, type Series, UNITS } from "../../chart-data.ts";
 import type { Plot } from "../lazy/plot.ts";
-import { timeText } from "../ui/parts.tsx";
-import { travelTo } from "../ui/store.ts";
+import { timeText, travelTo } from "../ui/index.ts";
 
 const PLOT = "./plot.js";
 /** The number of series colours in styles/chart.css. Further series reuse them. */

@@ -1,111 +1,170 @@
 /** @jsxImportSource hono/jsx/dom */
-/** Lists the events of the cluster, of one object or of one task. */
-import type { EventLogEntry } from "../../../../event-log/entry.ts";
-import { ago, useResponse, useFirst, useTicks } from "../ui/parts.tsx";
-import { store } from "../ui/store.ts";
+/** Tables of the events of the cluster, of one object or of one task. */
+import type { Child } from "hono/jsx/dom";
+import { EVENTS_PER_RESPONSE_MAX, type EventLogEntry } from "../../../../event-log/entry.ts";
+import {
+  type Column,
+  Empty,
+  href,
+  Loaded,
+  type Result,
+  store,
+  Table,
+  Time,
+  useResponse,
+  useTicks,
+} from "../ui/index.ts";
 
-const SHOWN = 100;
-const SHOWN_PER_OBJECT = 10;
+const ROWS_PER_OBJECT = 15;
 const RELOAD_MS = 5_000;
+const FAILURE = /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback)/;
 
-/**
- * A query for the event log.
- * - `about` is the name or ID of one object, or empty for all objects.
- * - `until` is the end of the time range, and defaults to now.
- * - `state` is a cache key: the events are reloaded whenever it changes.
- */
-export type EventQuery = { about: string; since: string; until?: number; state: string };
+export type EventQuery = {
+  /** The name or ID of one object, or empty for all objects. Undefined sends no request. */
+  about: string | undefined;
+  /** A Unix time in seconds, or a duration such as `2h`. The default is one day ago. */
+  since?: string;
+  untilMs?: number | undefined;
+  /** The events are reloaded at once when this value changes. */
+  state?: string;
+};
 
-export function useEvents({ about, since, until, state }: EventQuery): {
-  entries: EventLogEntry[];
-  problem: string;
-} {
-  const end = until === undefined ? "" : `&until=${until / 1_000}`;
-  const path = `journal?about=${encodeURIComponent(about)}&since=${encodeURIComponent(since)}${end}`;
-  // Also reload on a timer, because not every new event changes the cache key `state`. For example, a change that is
-  // reverted immediately leaves the key the same.
-  const tick = useTicks(RELOAD_MS);
-  const { response, problem } = useResponse<{ entries: EventLogEntry[] }>(path, `${state} ${tick}`);
-  // After an invalid query, show its error instead of the previous query's events.
-  return { entries: problem === "" ? (response?.entries ?? []) : [], problem };
+/** `entries` is ordered oldest first. */
+export type EventsResponse = { entries: EventLogEntry[] };
+
+export function useEvents(query: EventQuery, periodMs = RELOAD_MS): Result<EventsResponse> {
+  const { about, since = "", untilMs, state } = query;
+  const until = untilMs === undefined ? "" : String(untilMs / 1_000);
+  const path =
+    about === undefined
+      ? undefined
+      : `journal?${new URLSearchParams({ about, since, until }).toString()}`;
+  // Also reload on a timer, because a change that is reverted immediately leaves `state` the same.
+  return useResponse<EventsResponse>(path, `${state} ${useTicks(periodMs)}`);
 }
 
-/** Lists events, and reloads them whenever `state` changes. */
-export function Events({ since = "", ...query }: Omit<EventQuery, "since"> & { since?: string }) {
-  const { about } = query;
-  const { entries, problem } = useEvents({ since, ...query });
-  const [shown, more] = useFirst(entries.toReversed(), about === "" ? SHOWN : SHOWN_PER_OBJECT);
-  if (entries.length === 0) {
-    const span = query.until ? "in that time" : since === "" ? "in the last day" : "since then";
-    return <p class="quiet">{problem || `No events ${span}.`}</p>;
-  }
+export function isFailure({ text }: EventLogEntry): boolean {
+  return FAILURE.test(text);
+}
+
+/** Lists the events of one object. */
+export function Events(query: EventQuery) {
+  const span = query.since === undefined ? "in the last day" : "in this period";
   return (
-    <>
-      <EntryList entries={shown} hasNames={true} isOfAll={about === ""} />
-      {more}
-    </>
+    <Loaded
+      result={useEvents(query)}
+      show={({ entries }) => (
+        <EventTable
+          entries={entries}
+          pageSize={ROWS_PER_OBJECT}
+          empty={<Empty title={`No events ${span}`} />}
+        />
+      )}
+    />
   );
 }
-
-/**
- * Selects a task's events. `slot` lists the names under which the task appears in events, such as `web.2`. `node` is
- * the task's node, and is undefined until the task is scheduled.
- */
-type TaskEventQuery = { slot: readonly string[]; service: string; node: string | undefined };
 
 /** Lists the events of a task, of the earlier tasks with the same name, and of its service and its node. */
-export function TaskEvents({ slot, service, node, state }: TaskEventQuery & { state: string }) {
-  const serviceEvents = useEvents({ about: service, since: "", state });
-  const nodeEvents = useEvents({ about: node ?? service, since: "", state });
-  const entries = [
-    ...serviceEvents.entries.filter(({ type, name }) => type !== "task" || slot.includes(name)),
-    ...nodeEvents.entries.filter(({ type }) => type === "node"),
-  ].toSorted((a, b) => b.atMs - a.atMs);
-  const [shown, more] = useFirst(entries, SHOWN_PER_OBJECT);
-  if (entries.length === 0) {
-    return (
-      <p class="quiet">
-        {serviceEvents.problem || nodeEvents.problem || "No events in the last day."}
-      </p>
-    );
-  }
+export function TaskEvents(props: {
+  /** The names under which the task appears in events, such as `web.2`. */
+  slot: readonly string[];
+  service: string;
+  /** Undefined until the task is scheduled. */
+  node: string | undefined;
+  state: string;
+}) {
+  const { slot, service, node, state } = props;
+  const ofService = useEvents({ about: service, state });
+  const ofNode = useEvents({ about: node, state });
+  return (
+    <Loaded
+      result={{ ...ofService, problem: ofService.problem || ofNode.problem }}
+      show={({ entries }) => (
+        <EventTable
+          entries={[
+            ...entries.filter(({ type, name }) => type !== "task" || slot.includes(name)),
+            ...(ofNode.response?.entries.filter(({ type }) => type === "node") ?? []),
+          ].toSorted((a, b) => a.atMs - b.atMs)}
+          pageSize={ROWS_PER_OBJECT}
+          empty={<Empty title="No events in the last day" />}
+        />
+      )}
+    />
+  );
+}
+
+type Row = EventLogEntry & { position: number };
+
+const COLUMNS: Column<Row>[] = [
+  {
+    title: "Time",
+    value: ({ atMs }) => atMs,
+    cell: ({ atMs }) => <Time atMs={atMs} isAbsolute={true} />,
+  },
+  { title: "Type", value: ({ type }) => type, isMinor: true },
+  { title: "Object", value: nameOf, cell: objectLink },
+  {
+    title: "Event",
+    type: "text",
+    cell: (row) => <span class={isFailure(row) ? "problem" : undefined}>{row.text}</span>,
+  },
+  { title: "User", value: ({ by }) => by },
+];
+
+/** Shows `entries`, which is ordered oldest first, with the newest at the top. */
+export function EventTable(props: {
+  entries: readonly EventLogEntry[];
+  pageSize: number;
+  empty: Child;
+  toolbar?: Child;
+}) {
+  const { entries, ...table } = props;
   return (
     <>
-      <EntryList entries={shown} hasNames={true} isOfAll={false} />
-      {more}
+      <Table
+        {...table}
+        label="events"
+        rows={entries.map((entry, position) => ({ ...entry, position })).reverse()}
+        columns={COLUMNS}
+        id={({ position }) => String(position)}
+        search={(row) => `${row.type} ${nameOf(row)} ${row.text} ${row.by ?? ""}`}
+        sortBy="Time"
+        isDescending={true}
+      />
+      {entries.length < EVENTS_PER_RESPONSE_MAX ? null : <EventLimitNote />}
     </>
   );
 }
 
-export function EntryList({
-  entries,
-  hasNames,
-  isOfAll,
-}: {
-  entries: readonly EventLogEntry[];
-  hasNames: boolean;
-  isOfAll: boolean;
-}) {
-  return (
-    <ul class="rows">
-      {entries.map(({ atMs, type, id, name, text, by }) => (
-        <li key={`${atMs} ${name} ${text}`}>
-          <time class="quiet" title={new Date(atMs).toLocaleString()}>{`${ago(atMs)} ago`}</time>
-          {hasNames ? <b>{nameOf({ type, id, name })}</b> : null}
-          <span>{text}</span>
-          {by === undefined ? null : <span class="quiet">{`by ${by}`}</span>}
-          {isOfAll ? <span class="quiet">{type}</span> : null}
-        </li>
-      ))}
-    </ul>
-  );
+export function EventLimitNote() {
+  return <small>{`Only the latest ${EVENTS_PER_RESPONSE_MAX} events are loaded.`}</small>;
 }
 
-/**
- * Returns the name to show for an event's object. A node's join event has no hostname yet, so the current name is
- * looked up.
- */
-function nameOf({ type, id, name }: Pick<EventLogEntry, "type" | "id" | "name">): string {
+/** A node's join event has no hostname yet, so its current name is looked up. */
+function nameOf({ type, id, name }: EventLogEntry): string {
   const isUnnamed = type === "node" && (name === "" || name === id);
   return (isUnnamed ? store.nodes.get(id)?.name : name) ?? id;
+}
+
+/** The pages that list the types of objects that have no page of their own. */
+const LISTS = new Map([
+  ["secret", "secrets"],
+  ["config", "configs"],
+  ["network", "network"],
+  ["volume", "volumes"],
+]);
+
+function objectLink(entry: EventLogEntry): Child {
+  const to = addressOf(entry);
+  return to === undefined ? nameOf(entry) : <a href={to}>{nameOf(entry)}</a>;
+}
+
+function addressOf({ type, id, name }: EventLogEntry): string | undefined {
+  if (type === "stack") return href("stack", name);
+  if (type === "node") return store.nodes.has(id) ? href("node", id) : undefined;
+  // A task's entry has the ID of its service.
+  if (type === "service" || type === "task")
+    return store.services.has(id) ? href("service", id) : undefined;
+  const list = LISTS.get(type);
+  return list === undefined ? undefined : href(list);
 }

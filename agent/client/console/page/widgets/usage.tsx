@@ -4,7 +4,7 @@ import { sizeText } from "../../../../../core/size-text.ts";
 import type { Point } from "../../chart-data.ts";
 import { count } from "../../cluster-state.ts";
 import type { UsageResponse } from "../../messages/nodes.ts";
-import { useEvery } from "../ui/parts.tsx";
+import { Loading, Notice, useEvery } from "../ui/index.ts";
 import { SeriesChart } from "./chart.tsx";
 
 const PERIOD_MS = 5_000;
@@ -37,8 +37,13 @@ export function UsageCharts({
   memoryBytes?: number;
 }) {
   const reason = problem || (response?.problem ?? "");
-  if (reason !== "") return <p class="quiet">{`Metrics unavailable: ${reason}.`}</p>;
-  if (!response) return <p class="quiet">Loading…</p>;
+  if (reason !== "")
+    return (
+      <Notice level="warning" title="Metrics unavailable">
+        {reason.charAt(0).toUpperCase() + reason.slice(1)}
+      </Notice>
+    );
+  if (!response) return <Loading />;
   const memoryMax = response.now?.memoryLimitBytes ?? memoryBytes;
   const cpuPoints = usagePoints(response, "cpus").map(({ atMs, value }) => ({
     atMs,
