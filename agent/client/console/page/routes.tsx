@@ -18,6 +18,7 @@ import { TaskPage } from "./pages/task.tsx";
 
 import { DeployPage } from "./pages/deploy.tsx";
 import { StackPage } from "./pages/stack.tsx";
+import { StacksPage } from "./pages/stacks.tsx";
 
 import { BackupsPage, ServiceBackupsPage } from "./pages/backups.tsx";
 import { ConfigPage, DataPage } from "./pages/data.tsx";
@@ -64,7 +65,12 @@ const ROUTES = new Map<string, Route>(
     jobs: { show: () => <JobsPage /> },
 
     // Stacks
-    stack: { section: "stacks", hasHistory: true, show: (name) => <StackPage name={name} /> },
+    stacks: { show: () => <StacksPage /> },
+    stack: {
+      section: "stacks",
+      hasHistory: true,
+      show: (name, tab) => <StackPage name={name} tab={tab} />,
+    },
     deploy: { section: "stacks", show: (name) => <DeployPage name={name} /> },
 
     // Resources

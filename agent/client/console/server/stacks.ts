@@ -1,126 +1,120 @@
-/** Converts responses of /shoal/v1/stacks for the console's pages. */
-import type { PlanResponse, StackDetails } from "../../../api/routes/stack-responses.ts";
-import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
-import type {
-  DeployPlan,
-  StackFile,
-  StackPlan,
-  StackRevisions,
-  StackForm,
-  StackAction,
-} from "../messages/stacks.ts";
-import { ClusterError } from "../../../../core/errors.ts";
+/** The routes and actions of the stack pages. */
+import type { Context } from "hono";
 import { z } from "zod";
-import type { StackRequestBody } from "../../../api/routes/stack-request.ts";
+import type { PlanResponse, StackSummary } from "../../../api/routes/stack-responses.ts";
+import type { ClusterApi } from "../../api-client.ts";
+import type { StackAction, StackPlan, StackRevisions, StackRow } from "../messages/stacks.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";
+import { diffSources, planOf } from "./stack-diff.ts";
+import {
+  deployEdit,
+  detailsOf,
+  editSchema,
+  review,
+  sourceOf,
+  stackPath,
+  uploadedText,
+  uploadedVariables,
+  uploadSchema,
+} from "./stack-editor.ts";
 
-const FIELDS_MAX = 20;
-/** Maximum length of a Compose file in the console. `shoal stack deploy` accepts longer files. */
-const TEXT_LENGTH_MAX = 1_000_000;
-const formFields = {
-  text: z.string().min(1).max(TEXT_LENGTH_MAX),
-  env: z.record(z.string(), z.string()),
-};
+const SETTLED_STATES = new Set(["scheduled", "completed", "running"]);
 
 export const STACKS: Area<StackAction> = {
   routes: (pages, api) => {
+    const bodyOf = async <T>(c: Context, schema: z.ZodType<T>) =>
+      parseBody(schema, await c.req.json().catch(() => undefined));
+    pages.get("/stacks", async (c) => c.json(await rowsOf(api)));
     pages.get("/stacks/:name", async (c) => c.json(await revisionsOf(api, c.req.param("name"))));
+    pages.get("/stacks/:name/source", async (c) =>
+      c.json(await sourceOf(api, c.req.param("name"))),
+    );
+    pages.get("/stacks/:name/diff/:from{[0-9]+}/:to{[0-9]+}", async (c) => {
+      const { name, from, to } = c.req.param();
+      const before = await sourceOf(api, name, Number(from));
+      return c.json(diffSources(before, await sourceOf(api, name, Number(to))));
+    });
     pages.get("/stacks/:name/plan/:revision{[0-9]+}", async (c) => {
       const { name, revision } = c.req.param();
-      return c.json(await planOf(api, name, Number(revision)));
+      return c.json(await rollbackPlanOf(api, name, Number(revision)));
     });
-    pages.get("/stacks/:name/file", async (c) => c.json(await fileOf(api, c.req.param("name"))));
-    pages.post("/stacks/:name/plan", async (c) => {
-      const form = parseBody(z.object(formFields), await c.req.json().catch(() => undefined));
-      return c.json(await deployPlanOf(api, c.req.param("name"), form));
-    });
+    pages.post("/stacks/:name/review", async (c) =>
+      c.json(await review(api, c.req.param("name"), await bodyOf(c, editSchema))),
+    );
+    pages.post("/uploads/text", async (c) =>
+      c.json({ text: uploadedText(await bodyOf(c, uploadSchema)) }),
+    );
+    pages.post("/uploads/variables", async (c) =>
+      c.json(uploadedVariables(await bodyOf(c, uploadSchema))),
+    );
   },
   actions: {
     stack: action(
-      { stack: nameField, revision: z.number().int().positive() },
-      async (api, input) => {
-        await api.json(rollbackPath(input.stack, input.revision), { method: "POST" });
+      { stack: nameField, revision: z.int().positive(), token: nameField },
+      async (api, { stack, revision, token }) => {
+        const path = `${rollbackPath(stack, revision)}&token=${encodeURIComponent(token)}`;
+        await api.json(path, { method: "POST" });
       },
     ),
-    deploy: action({ stack: nameField, token: nameField, ...formFields }, async (api, input) => {
-      const path = `/shoal/v1/stacks/${encodeURIComponent(input.stack)}`;
-      await api.json(path, { method: "PUT", body: { ...requestOf(input), Token: input.token } });
+    deploy: action({ stack: nameField, token: nameField, edit: editSchema }, (api, input) =>
+      deployEdit(api, input.stack, input.edit, input.token),
+    ),
+    "promote-stack": action({ stack: nameField }, async (api, { stack }) => {
+      await api.json(`${stackPath(stack)}/promote`, { method: "POST" });
+    }),
+    "remove-stack": action({ stack: nameField }, async (api, { stack }) => {
+      await api.json(stackPath(stack), { method: "DELETE" });
     }),
   },
 };
 
-function requestOf({ text, env }: StackForm): StackRequestBody {
-  return { Files: [{ Name: "compose.yaml", Text: text }], Env: env };
-}
-
 function rollbackPath(stack: string, revision: number): string {
-  return `/shoal/v1/stacks/${encodeURIComponent(stack)}/rollback?revision=${revision}`;
+  return `${stackPath(stack)}/rollback?revision=${revision}`;
 }
 
-/**
- * Lists a stack's revisions. A stack created by `docker stack deploy` has none, because it exists only as a label on
- * its services.
- * @throws {ClusterError} if the request fails.
- */
+async function rowsOf(api: ClusterApi): Promise<StackRow[]> {
+  return ((await api.json("/shoal/v1/stacks")) as StackSummary[]).map((stack) => ({
+    name: stack.Name,
+    revision: stack.Revision,
+    updatedAtMs: Date.parse(stack.UpdatedAt),
+    outcome: stack.Outcome,
+    rollbackOf: stack.RollbackOf,
+    serviceCount: stack.ServiceCount,
+    settledCount: stack.SettledCount,
+  }));
+}
+
 async function revisionsOf(api: ClusterApi, name: string): Promise<StackRevisions> {
-  const response = await api.call(`/shoal/v1/stacks/${encodeURIComponent(name)}`);
-  const text = await textOf(response);
-  if (response.status === 404) return { revisions: [] };
-  if (!response.ok) throw new ClusterError("docker", messageOf(text));
-  const { Revisions } = JSON.parse(text) as StackDetails;
+  const { Revisions = [], Services = [] } = (await detailsOf(api, name)) ?? {};
   return {
-    revisions: Revisions.map(({ Number: number, At, Repeats }) => ({
-      number,
-      atMs: Date.parse(At),
-      ...(Repeats === undefined ? {} : { repeats: Repeats }),
+    revisions: Revisions.map(({ Failure, ...revision }) => ({
+      number: revision.Number,
+      atMs: Date.parse(revision.At),
+      author: revision.Author,
+      repeats: revision.Repeats,
+      rollbackOf: revision.RollbackOf,
+      outcome: revision.Outcome,
+      failure: Failure && {
+        message: Failure.Message,
+        taskId: Failure.TaskID,
+        rollbackError: Failure.RollbackError,
+      },
+    })),
+    pending: Services.filter(({ State }) => !SETTLED_STATES.has(State)).map((service) => ({
+      name: service.Name,
+      state: service.State,
+      reason: service.Reason ?? "",
+      running: service.Running,
+      desired: service.Desired,
     })),
   };
 }
 
-/** Returns the changes that a rollback to `revision` would make. @throws {ClusterError} if the request fails. */
-async function planOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
-  const path = `${rollbackPath(name, revision)}&plan=1`;
-  return { lines: linesOf((await api.json(path, { method: "POST" })) as PlanResponse) };
-}
-
-/**
- * Returns the changes that deploying a Compose file would make.
- * @throws {ClusterError} if the request fails or the file is invalid.
- */
-async function deployPlanOf(api: ClusterApi, name: string, form: StackForm): Promise<DeployPlan> {
-  const path = `/shoal/v1/stacks/${encodeURIComponent(name)}/plan`;
-  const response = (await api.json(path, {
-    method: "POST",
-    body: requestOf(form),
-  })) as PlanResponse;
-  return { lines: linesOf(response), ...(response.IsChange ? { token: response.Token } : {}) };
-}
-
-/** Returns the Compose file from which a stack was deployed. @throws {ClusterError} if the request fails. */
-async function fileOf(api: ClusterApi, name: string): Promise<StackFile> {
-  const { Files } = (await api.json(
-    `/shoal/v1/stacks/${encodeURIComponent(name)}`,
-  )) as StackDetails;
-  const [only, ...more] = Files;
-  return { text: more.length === 0 ? (only?.Text ?? "") : "" };
-}
-
-function linesOf({ Changes, Warnings }: PlanResponse): string[] {
-  const lines = Changes.filter(({ Action }) => Action !== "keep").map(
-    ({ Action, Kind, Name, Effect, Fields = [] }) => {
-      const fields = Fields.slice(0, FIELDS_MAX).map(
-        ({ Path, From, To }) => `${Path} ${arrow(From, To)}`,
-      );
-      const details = [...(Effect === undefined ? [] : [Effect]), ...fields].join(", ");
-      return `${Action} ${Kind} ${Name}${details === "" ? "" : `: ${details}`}`;
-    },
-  );
-  return [...lines, ...Warnings];
-}
-
-function arrow(from: unknown, to: unknown): string {
-  const [before, after] = [from, to].map((value) =>
-    value === undefined ? "none" : JSON.stringify(value),
-  );
-  return `${before} → ${after}`;
+async function rollbackPlanOf(api: ClusterApi, name: string, revision: number): Promise<StackPlan> {
+  const [plan, current, target] = await Promise.all([
+    api.json(`${rollbackPath(name, revision)}&plan=1`, { method: "POST" }),
+    sourceOf(api, name),
+    sourceOf(api, name, revision),
+  ]);
+  return planOf(plan as PlanResponse, diffSources(current, target));
 }

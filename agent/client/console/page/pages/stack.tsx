@@ -1,94 +1,372 @@
 /** @jsxImportSource hono/jsx/dom */
-/** The page of one stack: its services, and its revisions with a preview of each rollback. */
+/** The page of one stack: its services and deployment, revisions, files and events. */
 import { useState } from "hono/jsx/dom";
-import type { StackPlan, StackRevisions } from "../../messages/stacks.ts";
-import { ActionButton, ago, may, PlanLines, useResponse } from "../ui/parts.tsx";
+import type { Status } from "../../../../health/alert.ts";
+import { isAtLeast } from "../../../../specs/access.ts";
+import type { OverviewService } from "../../../../specs/overview.ts";
+import type {
+  Outcome,
+  Revision,
+  SourceDiff,
+  StackRevisions,
+  StackRow,
+  StackSource,
+} from "../../messages/stacks.ts";
+import {
+  ActionButton,
+  Badge,
+  Button,
+  Card,
+  Columns,
+  Dialog,
+  Empty,
+  Facts,
+  href,
+  LinkButton,
+  Loaded,
+  Loading,
+  may,
+  navigate,
+  NotFound,
+  Notice,
+  Page,
+  session,
+  store,
+  type Tab,
+  Table,
+  Tabs,
+  Time,
+  useEvery,
+  useResponse,
+} from "../ui/index.ts";
+import { FileEditor } from "../widgets/editor.tsx";
+import { Events } from "../widgets/events.tsx";
+import { PromoteButton, RollbackButton, SourceChanges, stackUrl } from "../widgets/plan.tsx";
 import { ServiceTable } from "../widgets/service-table.tsx";
-import { ask, store } from "../ui/store.ts";
+import { composeTabs, isYaml, REFERENCE_KINDS } from "./stack-draft.ts";
+import { stackStatus, taskCountText } from "./stacks.tsx";
 
-export function StackPage({ name }: { name: string }) {
+const RELOAD_MS = 2_000;
+const PENDING_SHOWN_MAX = 10;
+const STACKS = { title: "Stacks", to: "#stacks" };
+const OUTCOMES: Record<Outcome | "unknown", Status> = {
+  deploying: { level: "progress", label: "Deploying" },
+  canary: { level: "progress", label: "Canary waiting" },
+  converged: { level: "healthy", label: "Succeeded" },
+  failed: { level: "critical", label: "Failed" },
+  superseded: { level: "inactive", label: "Superseded" },
+  unknown: { level: "unknown", label: "Unknown", detail: "Deployed by an older version" },
+};
+
+export function StackPage({ name, tab }: { name: string; tab: string }) {
+  const mayRead = isAtLeast(session.access, "steer");
+  const rows = useEvery<StackRow[]>("stacks", RELOAD_MS);
+  const row = rows.response?.find((stack) => stack.name === name);
+  const details = useEvery<StackRevisions>(mayRead && row ? stackUrl(name) : undefined, RELOAD_MS);
   const services = [...store.services.values()].filter(({ stack }) => stack === name);
+  if (!rows.response && rows.problem === "") return <Loading />;
+  if (rows.response && !row && services.length === 0)
+    return <NotFound what="Stack" parent={STACKS} />;
+  const current = details.response?.revisions.at(-1);
+  const ifReadable = (...tabs: Tab[]) => (mayRead && row ? tabs : []);
+  const overview = () => (
+    <>
+      <Card>
+        <Facts
+          facts={[
+            ["Revision", row?.revision],
+            ["Last deployment", row && <Badge {...OUTCOMES[row.outcome ?? "unknown"]} />],
+            ["Deployed", current && <Time atMs={current.atMs} />],
+            ["Author", current && authorOf(current)],
+            ["Services", services.length],
+            ["Running tasks", taskCountText(services)],
+          ]}
+        />
+      </Card>
+      <Card title="Services">
+        <ServiceTable services={services} />
+      </Card>
+    </>
+  );
+  const events = () => (
+    <Card title="Events">
+      <Events about={name} state={String(row?.updatedAtMs)} />
+    </Card>
+  );
   return (
-    <section>
-      <h1>{`Stack ${name}`}</h1>
-      <ServiceTable services={services} />
-      {may("steer") ? (
-        <p class="links">
-          <a href={`#deploy/${encodeURIComponent(name)}`}>Edit Compose file</a>
-        </p>
-      ) : null}
-      <h2>Revisions</h2>
-      <Revisions
-        name={name}
-        state={services.map(({ image, wanted }) => image + wanted).join(" ")}
+    <Page
+      title={name}
+      parents={[STACKS]}
+      status={stackStatus(services, row)}
+      actions={
+        <>
+          {may("steer") ? <LinkButton label="Edit" to={href("deploy", name)} /> : null}
+          {row ? <RemoveButton name={name} services={services} /> : null}
+        </>
+      }
+    >
+      {rows.problem === "" || store.failure !== "" ? null : (
+        <Notice level="warning" title="Revisions are not available">
+          {rows.problem}
+        </Notice>
+      )}
+      {row ? <Deployment row={row} details={details.response} /> : null}
+      {row || !rows.response ? null : (
+        <Notice title="This stack has no revisions">
+          {`Another client, such as "docker stack deploy", created it, so the cluster does not have its Compose files. Deploy them here or with "shoal stack deploy" to get revisions and rollback. To remove the stack, run "docker stack rm ${name}".`}
+        </Notice>
+      )}
+      <Tabs
+        path={["stack", name]}
+        current={tab}
+        tabs={[
+          { id: "overview", title: "Overview", show: overview },
+          ...ifReadable(
+            {
+              id: "revisions",
+              title: "Revisions",
+              show: () => (
+                <Card>
+                  <Loaded
+                    result={details}
+                    show={({ revisions }) => <Revisions name={name} revisions={revisions} />}
+                  />
+                </Card>
+              ),
+            },
+            {
+              id: "files",
+              title: "Files",
+              show: () => <Files name={name} revision={row?.revision ?? 0} />,
+            },
+          ),
+          { id: "events", title: "Events", show: events },
+        ]}
       />
-    </section>
+    </Page>
   );
 }
 
-/** Lists the stack's revisions, and reloads them whenever `state` changes. */
-function Revisions({ name, state }: { name: string; state: string }) {
-  const { response, problem } = useResponse<StackRevisions>(
-    `stacks/${encodeURIComponent(name)}`,
-    state,
+function authorOf({ author, rollbackOf }: Revision): string {
+  return author ?? (rollbackOf === undefined ? "unknown" : "automatic");
+}
+
+/** Shows a deployment that is running, waits for promotion or has failed. `details` needs the deployer role. */
+function Deployment({ row, details }: { row: StackRow; details: StackRevisions | undefined }) {
+  const { name, revision, outcome, rollbackOf, settledCount, serviceCount } = row;
+  const { revisions = [], pending = [] } = details ?? {};
+  const good = revisions.findLast(
+    (one) => one.number < revision && (one.outcome ?? "converged") === "converged",
   );
-  const revisions = response?.revisions ?? [];
-  const newest = revisions.at(-1)?.number;
-  if (newest === undefined) {
+  const rollback = good && <RollbackButton name={name} revision={good.number} />;
+  const failureOf = (number: number) => {
+    const { failure } = revisions.find((one) => one.number === number) ?? {};
+    if (!failure) return null;
+    const { message, taskId, rollbackError } = failure;
     return (
-      <p class="quiet">
-        {problem || 'Only stacks deployed with "shoal stack deploy" have revisions.'}
+      <p>
+        {`${message}${rollbackError === undefined ? "" : `\nNot rolled back: ${rollbackError}`} `}
+        {taskId === undefined ? null : <a href={href("task", taskId)}>Show the task</a>}
       </p>
     );
-  }
-  return (
-    <ul class="rows">
-      {revisions.toReversed().map(({ number, atMs, repeats }) => (
-        <li key={number}>
-          <b>{number}</b>
-          <span>{`${ago(atMs)} ago`}</span>
-          <span class="quiet">{repeats === undefined ? "" : `same as revision ${repeats}`}</span>
-          {number === newest ? (
-            <span>current</span>
-          ) : (
-            <RollbackButton name={name} revision={number} />
-          )}
+  };
+  const progress = (
+    <ul>
+      {pending.slice(0, PENDING_SHOWN_MAX).map((service) => (
+        <li key={service.name}>
+          {`${service.name}: ${service.state}, ${service.running} of ${service.desired} tasks running`}
+          {service.reason === "" ? "" : ` (${service.reason})`}
         </li>
       ))}
     </ul>
   );
+  return (
+    <>
+      {rollbackOf === undefined ? null : (
+        <Notice level="warning" title={`Revision ${rollbackOf} failed, and was rolled back`}>
+          {failureOf(rollbackOf)}
+        </Notice>
+      )}
+      {outcome === "deploying" ? (
+        <Notice title={`Deploying revision ${revision}`}>
+          {settledCount < serviceCount
+            ? `${settledCount} of ${serviceCount} services are ready.`
+            : "All services are ready. The deployment succeeds if their tasks keep running."}
+          {progress}
+        </Notice>
+      ) : null}
+      {outcome === "canary" ? (
+        <Notice title={`The canary of revision ${revision} is waiting for promotion`}>
+          The other tasks still run the previous version.
+          {progress}
+          <div class="actions">
+            <PromoteButton stack={name} />
+            {rollback}
+          </div>
+        </Notice>
+      ) : null}
+      {outcome === "failed" ? (
+        <Notice level="critical" title={`Revision ${revision} failed`}>
+          {failureOf(revision)}
+          <div class="actions">{rollback}</div>
+        </Notice>
+      ) : null}
+    </>
+  );
 }
 
-/** A rollback button that previews the changes first. */
-export function RollbackButton({ name, revision }: { name: string; revision: number }) {
-  const [plan, setPlan] = useState<StackPlan | undefined>(undefined);
-  const [problem, setProblem] = useState("");
-  const preview = () => {
-    ask(`stacks/${encodeURIComponent(name)}/plan/${revision}`).then(
-      (response) => setPlan(response as StackPlan),
-      (error: Error) => setProblem(error.message),
+function RemoveButton({ name, services }: { name: string; services: readonly OverviewService[] }) {
+  const volumes = [...new Set(services.flatMap(({ localVolumes = [] }) => localVolumes))];
+  const count = services.length === 1 ? "Its service is" : `Its ${services.length} services are`;
+  return (
+    <ActionButton
+      role="steer"
+      label="Remove"
+      tone="danger"
+      title={`Remove stack ${name}`}
+      confirmName={name}
+      action={{ do: "remove-stack", stack: name }}
+      done={`Removed stack ${name}`}
+      onDone={() => navigate("stacks")}
+    >
+      <p>
+        {`${count} stopped and removed, followed by its networks, secrets and configs. Its revisions, with their files and variables, are deleted, so you cannot roll this back.`}
+      </p>
+      <p>
+        {`Volumes and their data are kept on their nodes${volumes.length === 0 ? "" : `: ${volumes.join(", ")}`}. Existing backups are kept, but no new ones are made.`}
+      </p>
+    </ActionButton>
+  );
+}
+
+function noteOf({ repeats, failure }: Revision): string {
+  return failure?.message ?? (repeats === undefined ? "" : `Rollback to revision ${repeats}`);
+}
+
+function Revisions({ name, revisions }: { name: string; revisions: readonly Revision[] }) {
+  const [compared, setCompared] = useState<{ from: number; to: number } | undefined>(undefined);
+  const current = revisions.at(-1)?.number;
+  const actions = ({ number }: Revision) => {
+    const from = revisions.findLast((other) => other.number < number)?.number;
+    return (
+      <div class="actions">
+        {from === undefined ? null : (
+          <Button label="Changes" onClick={() => setCompared({ from, to: number })} />
+        )}
+        {number === current ? null : (
+          <RollbackButton name={name} revision={number} label="Roll back" />
+        )}
+      </div>
     );
   };
-  if (!plan) {
-    return (
-      <span class="act">
-        <button type="button" onClick={preview}>
-          Preview changes
-        </button>
-        {problem === "" ? null : <span class="problem">{problem}</span>}
-      </span>
-    );
-  }
   return (
-    <div class="plan">
-      <PlanLines lines={plan.lines} />
-      {plan.lines.length === 0 ? null : (
-        <ActionButton
-          label={`Roll back to revision ${revision}`}
-          confirmation="Deploy this revision again, as a new revision?"
-          action={{ do: "stack", stack: name, revision }}
-        />
-      )}
-    </div>
+    <>
+      <Table
+        label="revisions"
+        rows={revisions.toReversed()}
+        id={({ number }) => String(number)}
+        columns={[
+          {
+            title: "Revision",
+            value: ({ number }) => number,
+            cell: ({ number }) => (number === current ? `${number} (current)` : number),
+          },
+          { title: "Outcome", cell: ({ outcome }) => <Badge {...OUTCOMES[outcome ?? "unknown"]} /> },
+          { title: "Deployed", isMinor: true, cell: ({ atMs }) => <Time atMs={atMs} /> },
+          { title: "Author", isMinor: true, value: authorOf },
+          { title: "Note", type: "text", isMinor: true, cell: noteOf },
+          { title: "Actions", type: "actions", cell: actions },
+        ]}
+      />
+      {compared ? (
+        <Comparison name={name} {...compared} onClose={() => setCompared(undefined)} />
+      ) : null}
+    </>
   );
+}
+
+export function Comparison(props: { name: string; from: number; to: number; onClose: () => void }) {
+  const { name, from, to, onClose } = props;
+  const result = useResponse<SourceDiff>(stackUrl(name, "diff", from, to));
+  const show = (diff: SourceDiff) =>
+    diff.files.length + diff.variables.length > 0 ? (
+      <SourceChanges diff={diff} />
+    ) : (
+      <Empty title="The stored files and variables are the same">
+        The revisions differ in their images, or in values that they do not store.
+      </Empty>
+    );
+  return (
+    <Dialog title={`Changes from revision ${from} to ${to}`} isWide={true} onClose={onClose}>
+      <Loaded result={result} show={show} />
+    </Dialog>
+  );
+}
+
+function Files({ name, revision }: { name: string; revision: number }) {
+  const result = useResponse<StackSource>(stackUrl(name, "source"), revision);
+  const [current, setCurrent] = useState("");
+  const show = ({ files, references, variables, hasInputs }: StackSource) => {
+    const opened = references.find((file) => file.name === current);
+    const tabs = composeTabs(files);
+    if (opened?.text !== undefined)
+      tabs.push({ id: current, label: current, text: opened.text, isYaml: isYaml(current) });
+    const view = (path: string) => {
+      setCurrent(path);
+      scrollTo(0, 0);
+    };
+    return (
+      <>
+        <Card title="Compose files">
+          <FileEditor tabs={tabs} current={current} onSelect={setCurrent} />
+        </Card>
+        {hasInputs ? (
+          <Columns>
+            <Card title="Variables">
+              <Table
+                label="variables"
+                rows={variables}
+                id={(variable) => variable.name}
+                sortBy="Name"
+                columns={[
+                  { title: "Name", type: "code", value: (variable) => variable.name },
+                  {
+                    title: "Value",
+                    type: "text",
+                    cell: ({ value, isSecret }) =>
+                      value ?? <span class="quiet">{isSecret ? "Secret" : "Not stored"}</span>,
+                  },
+                ]}
+              />
+            </Card>
+            <Card title="Referenced files">
+              <Table
+                label="referenced files"
+                rows={references}
+                id={(file) => file.name}
+                sortBy="Path"
+                columns={[
+                  { title: "Path", type: "code", value: (file) => file.name },
+                  { title: "Used as", value: ({ kind }) => REFERENCE_KINDS[kind] },
+                  {
+                    title: "Actions",
+                    type: "actions",
+                    cell: (file) =>
+                      file.text === undefined ? null : (
+                        <Button label="View" onClick={() => view(file.name)} />
+                      ),
+                  },
+                ]}
+              />
+            </Card>
+          </Columns>
+        ) : (
+          <Notice title="This revision does not store its variables and referenced files">
+            They are stored from the first deployment after all managers have been upgraded.
+          </Notice>
+        )}
+      </>
+    );
+  };
+  return <Loaded result={result} show={show} />;
 }
