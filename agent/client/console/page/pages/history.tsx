@@ -25,7 +25,7 @@ import {
   useResponse,
 } from "../ui/index.ts";
 import { Events } from "../widgets/events.tsx";
-import { RollbackButton } from "./stack.tsx";
+import { RollbackButton } from "../widgets/plan.tsx";
 
 const HOUR_MS = 3_600_000;
 /** Labels of the fields to display. Other fields are hidden. */

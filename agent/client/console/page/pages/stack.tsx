@@ -40,7 +40,7 @@ import {
   useResponse,
 } from "../ui/index.ts";
 import { FileEditor } from "../widgets/editor.tsx";
-import { Events } from "../widgets/events.tsx";
+import { EventTable, useEvents } from "../widgets/events.tsx";
 import { PromoteButton, RollbackButton, SourceChanges, stackUrl } from "../widgets/plan.tsx";
 import { ServiceTable } from "../widgets/service-table.tsx";
 import { composeTabs, isYaml, REFERENCE_KINDS } from "./stack-draft.ts";
@@ -90,7 +90,7 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
   );
   const events = () => (
     <Card title="Events">
-      <Events about={name} state={String(row?.updatedAtMs)} />
+      <StackEvents name={name} services={services} state={String(row?.updatedAtMs)} />
     </Card>
   );
   return (
@@ -144,6 +144,29 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
         ]}
       />
     </Page>
+  );
+}
+
+/** Lists the events of the stack, and those of its services that are among the cluster's latest events. */
+function StackEvents(props: { name: string; services: readonly OverviewService[]; state: string }) {
+  const { name, services, state } = props;
+  const own = useEvents({ about: name, state });
+  const all = useEvents({ about: "", state });
+  const ids = new Set(services.map(({ id }) => id));
+  return (
+    <Loaded
+      result={{ ...own, problem: own.problem || all.problem }}
+      show={({ entries }) => (
+        <EventTable
+          entries={[
+            ...entries.filter(({ type }) => type === "stack"),
+            ...(all.response?.entries.filter(({ id }) => ids.has(id)) ?? []),
+          ].toSorted((a, b) => a.atMs - b.atMs)}
+          pageSize={25}
+          empty={<Empty title="No events in the last day" />}
+        />
+      )}
+    />
   );
 }
 
@@ -271,7 +294,10 @@ function Revisions({ name, revisions }: { name: string; revisions: readonly Revi
             value: ({ number }) => number,
             cell: ({ number }) => (number === current ? `${number} (current)` : number),
           },
-          { title: "Outcome", cell: ({ outcome }) => <Badge {...OUTCOMES[outcome ?? "unknown"]} /> },
+          {
+            title: "Outcome",
+            cell: ({ outcome }) => <Badge {...OUTCOMES[outcome ?? "unknown"]} />,
+          },
           { title: "Deployed", isMinor: true, cell: ({ atMs }) => <Time atMs={atMs} /> },
           { title: "Author", isMinor: true, value: authorOf },
           { title: "Note", type: "text", isMinor: true, cell: noteOf },
