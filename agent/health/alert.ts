@@ -1,5 +1,6 @@
 /** The results of the health model (DESIGN.md). This file has no imports, because the web console also loads it. */
 
+/** Alerts of the same severity are listed in this order. */
 export const ALERT_KINDS = [
   "quorum-lost",
   "quorum-at-risk",
@@ -11,6 +12,7 @@ export const ALERT_KINDS = [
   "engine-down",
   "disk-full",
   "memory-full",
+  "deployment-failed",
   "service-unavailable",
   "crash-loop",
   "oom-kill",
@@ -31,7 +33,7 @@ export type AlertSubject = {
 };
 
 export type Alert = {
-  /** The same on every manager for as long as the problem lasts, even if its severity or wording changes. */
+  /** The same on every manager for as long as the problem lasts, even if its kind, severity or wording changes. */
   id: string;
   kind: AlertKind;
   severity: AlertSeverity;
@@ -50,7 +52,10 @@ export type Alert = {
 /** An alert that no other alert explains, with the alerts that it explains. */
 export type RootAlert = Alert & { consequences: Alert[] };
 
-/** A check that could not run. The alerts of these kinds are neither firing nor resolved. */
+/**
+ * A check that could not run. The alerts of these kinds are neither firing nor resolved. With a subject, this applies
+ * only to that subject's alerts.
+ */
 export type UnknownCheck = { kinds: AlertKind[]; subject?: AlertSubject; reason: string };
 
 /** The response of GET /shoal/v1/alerts. */

@@ -1,15 +1,14 @@
 /** Implements the node interface that the HTTP API uses (lifecycle/node-api.ts). */
 import { ClusterError } from "../../core/errors.ts";
-import type { RaftStatus } from "../../core/threads/protocol.ts";
 import { signExternally } from "../../net/pki/external-ca.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
-import type { ManagerMethod, RpcMethods } from "../../net/rpc/methods.ts";
 import type { LogDeps } from "../logs/collect.ts";
 import { openLogLink } from "../logs/link.ts";
 import { currentReadMark } from "../manager/stale.ts";
 import { planRotation } from "../sealing/data-keys.ts";
 import { LOCKED } from "../sealing/lock.ts";
 import { CONNECT_TIMEOUT_MS, reportBug } from "./host-deps.ts";
+import { callOnLeader, clusterStatus } from "./leader-calls.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import { nodeCounts, renderMetrics } from "./metrics.ts";
 import {
@@ -36,8 +35,11 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
   const { options, vault, attachments, clusterEvents, specVersions } = host;
   const requireManager = () => managingMember(life, host);
   const node = () => statusOf(life, host);
-  const callLeader: ApiDeps["callLeader"] = async (method, params, limits) =>
-    callOnLeader(await requireManager(), method, params, limits);
+  const callLeader: ApiDeps["callLeader"] = async (method, params, limits) => {
+    const { member, parts } = await requireManager();
+    const { manager, services } = parts;
+    return callOnLeader({ member, manager, methods: services.methods }, method, params, limits);
+  };
   return {
     ...steps,
     engineSocket: options.engineSocket,
@@ -59,7 +61,15 @@ export function createApiDeps(life: Lifecycle, host: NodeHost, steps: LifecycleS
     },
     propose: async (actions, by) =>
       (await requireManager()).parts.manager.propose(actions, "all", by),
-    clusterStatus: async () => clusterStatus(await requireManager()),
+    clusterStatus: async () => {
+      const { member, parts } = await requireManager();
+      return clusterStatus(member, parts.manager);
+    },
+    health: async () => {
+      const monitor = (await requireManager()).parts.services.health?.();
+      if (!monitor) throw new ClusterError("unavailable", IS_PREPARING);
+      return monitor;
+    },
     managers: async () => {
       const { member, parts } = await requireManager();
       return collectManagerReports(
@@ -166,45 +176,6 @@ async function managingMember(
     throw new ClusterError("unavailable", IS_WORKER);
   }
   throw new ClusterError("unavailable", trouble ? `${IS_PREPARING} ${trouble}` : IS_PREPARING);
-}
-
-/** Returns the leader's Raft status, or this manager's own if the leader is unreachable. */
-async function clusterStatus({ member, parts: { manager } }: Managing): Promise<RaftStatus> {
-  const status = await manager.freshStatus();
-  if (status.isLeader) return status;
-  const leader = status.members.find((candidate) => candidate.nodeId === status.leaderId);
-  // There is no leader to ask, so return this manager's own view of which managers are reachable.
-  if (!leader) return manager.status();
-  try {
-    const { nodeId, addr } = leader;
-    const limits = { timeoutMs: QUERY_TIMEOUT_MS };
-    return (await member.pool.request(nodeId, addr, "cluster-status", {}, limits)).status;
-  } catch (error) {
-    if (!(error instanceof ClusterError)) throw error;
-    return status;
-  }
-}
-
-async function callOnLeader<M extends ManagerMethod>(
-  { member, parts }: Managing,
-  method: M,
-  params: RpcMethods[M]["params"],
-  limits: { timeoutMs?: number } | undefined,
-): Promise<RpcMethods[M]["result"]> {
-  const { isLeader, leaderId, members } = parts.manager.status();
-  const { methods } = parts.services;
-  if (isLeader && methods) return methods[method](params);
-  const leader = members.find((candidate) => candidate.nodeId === leaderId);
-  if (!leader) throw new ClusterError("unavailable", "The cluster has no leader at the moment");
-  try {
-    return await member.pool.request(leader.nodeId, leader.addr, method, params, limits);
-  } catch (error) {
-    if (!(error instanceof ClusterError) || error.code !== "not-implemented") throw error;
-    throw new ClusterError(
-      "failed-precondition",
-      "The leader runs an older shoal version that does not support this request; upgrade the leader",
-    );
-  }
 }
 
 async function backup(

@@ -17,6 +17,7 @@ import { startOperationRunner } from "../operations/runner.ts";
 import { startSupervisor } from "../rollout/supervisor.ts";
 import { startLockController } from "../sealing/lock.ts";
 import { loadStorageKey } from "../sealing/storage-key.ts";
+import { lazyHealthMonitor } from "./health-wiring.ts";
 import type { Lifecycle } from "./lifecycle/context.ts";
 import type { NodeHost } from "./lifecycle/node-host.ts";
 import { rebuildState } from "./lifecycle/rebuilding.ts";
@@ -72,6 +73,7 @@ export function startManagerServices(
     for (const listener of taskListeners) listener();
   };
   const methods = managerMethods(life, host, member, { manager, rpc });
+  const health = lazyHealthMonitor(life, host, member, { manager, methods });
   const operations = startOperationRunner({
     manager,
     drivers: operationDrivers(life, host, member, { manager, rpc }),
@@ -97,6 +99,7 @@ export function startManagerServices(
   const imageSource = async () => (await host.images.get()).manager().source;
   return {
     methods,
+    health,
     handlers: {
       ...check.handlers,
       ...forManagersOnly(methods, rpc),

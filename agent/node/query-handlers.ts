@@ -11,7 +11,15 @@ export function queryHandlers(host: NodeHost, member: Member): QueryHandlers {
   const { engineSocket, log } = host.options;
   const engine = createEngine(engineSocket);
   return {
-    "use-here": ({ past }) => member.local.use(past),
+    "use-here": async ({ past }) => {
+      const usage = await member.local.use(past);
+      const { notAfterMs, failure } = member.certificates.status() ?? {};
+      if (notAfterMs === undefined) return usage;
+      return {
+        ...usage,
+        certificate: { notAfterMs, ...(failure === undefined ? {} : { failure }) },
+      };
+    },
     "volumes-here": async (params) => (await host.volumeQueries()).inspect(params),
     "volume-remove": async (params) => (await host.volumeQueries()).remove(params),
     "engine-call": async (params) =>

@@ -24,8 +24,13 @@ export type OverviewNode = {
   isEngineDown?: true;
   /** True from the start of a host shutdown until the host is back. Otherwise absent. */
   isShutDown?: true;
+  /** When the node's state, spec or description last changed. Absent in version 0.2.0. */
+  changedAtMs?: number;
   cpus: number;
   memoryBytes: number;
+  /** The sums of the reservations of the node's tasks. Absent in version 0.2.0. */
+  reservedCpus?: number;
+  reservedMemoryBytes?: number;
   labels: Record<string, string>;
 };
 
@@ -36,9 +41,17 @@ export type OverviewService = {
   /** The image reference without its digest. */
   image: string;
   stack?: string;
+  /** The running tasks, except those on unreachable nodes and on nodes whose Docker Engine is down. */
   running: number;
   wanted: number;
   completed: number;
+  /**
+   * The replicas that are not running on purpose: they exited with 0 and are not due for a restart, their slot is
+   * stopped, or an operation such as a backup has stopped them. Absent if there are none.
+   */
+  idle?: number;
+  /** When the service last changed. Absent in version 0.2.0. */
+  changedAtMs?: number;
   /** Published ports, such as `8080:80/tcp`. */
   ports: string[];
   update?: OverviewUpdate;
@@ -46,10 +59,37 @@ export type OverviewService = {
   localVolumes?: string[];
   /** True if the service is stateful, which means that each replica is pinned to its node. Otherwise absent. */
   isStateful?: true;
+  /** True while an update is limited to its canary tasks. Otherwise absent. */
+  isCanary?: true;
+  /** Present for jobs, except in version 0.2.0. */
+  job?: OverviewJob;
+  /** The names of the services in the label `shoal.depends-on`. Absent if there are none. */
+  dependsOn?: string[];
+  /** A node that is not ready, and that a task or the next scheduled run is waiting for. */
+  awaitedNodeId?: string;
+  repeatedExits?: RepeatedExits;
   /** True if the service has a previous spec to roll back to. */
   canUndo: boolean;
   /** The failed tasks in the task history, newest first. */
   failures: OverviewFailure[];
+};
+
+export type OverviewJob = {
+  /** The cron expression. It is present, with `timeZone` and `nextRunAtMs`, only for cron jobs. */
+  schedule?: string;
+  timeZone?: string;
+  /** In the past if a run is due, but the previous run has not finished. */
+  nextRunAtMs?: number;
+  /** Absent until the job has run. A run that is waiting to start or is being retried counts as `running`. */
+  lastRun?: { startedAtMs: number; endedAtMs?: number; result: "running" | "succeeded" | "failed" };
+};
+
+/** The last three exits of a replica that exited three times within ten minutes with the current spec. */
+export type RepeatedExits = {
+  firstAtMs: number;
+  lastAtMs: number;
+  /** The number of replicas that have exited this often. */
+  replicas: number;
 };
 
 /** The progress of an update: `updated` of `total` tasks are running with the new spec. */
@@ -59,6 +99,10 @@ export type OverviewUpdate = {
   startedAtMs: number;
   updated: number;
   total: number;
+  /** How long the update's settings allow it to make no progress. Present while it is in progress. */
+  progressTimeoutMs?: number;
+  /** True once the canary tasks are updated, and the update waits for promotion. Otherwise absent. */
+  isAwaitingPromotion?: true;
   /**
    * The batches of tasks that the rolling update has started so far, newest first. Absent once the update has finished,
    * or if the manager runs an older version.
@@ -85,6 +129,12 @@ export type OverviewFailure = {
   atMs: number;
   error: string;
   exitCode?: number;
+  /** True if the kernel killed a process of the task for lack of memory. Otherwise absent. */
+  isOomKilled?: true;
+  /** True if the task ended because its host or Docker Engine stopped. Otherwise absent. */
+  isInterrupted?: true;
+  /** True if the task had a spec that has since been replaced or rolled back. Otherwise absent. */
+  isOutdated?: true;
 };
 
 export type OverviewTask = {
@@ -98,4 +148,6 @@ export type OverviewTask = {
   sinceMs: number;
   message: string;
   container?: string;
+  /** True if the task is held back on purpose, as described at `OverviewService.idle`. Otherwise absent. */
+  isIdle?: true;
 };

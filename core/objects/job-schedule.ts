@@ -14,7 +14,7 @@ import type { Labels } from "./object-meta.ts";
 import { isJob, modeOf, type ServiceSpec } from "./service.ts";
 
 export const SCHEDULE_LABEL = "shoal.schedule";
-const TIME_ZONE_LABEL = "shoal.schedule.timezone";
+export const TIME_ZONE_LABEL = "shoal.schedule.timezone";
 const OVERLAP_LABEL = "shoal.schedule.overlap";
 /** All schedule labels. The API rejects other labels with the same prefix. */
 export const SCHEDULE_LABELS: readonly string[] = [SCHEDULE_LABEL, TIME_ZONE_LABEL, OVERLAP_LABEL];

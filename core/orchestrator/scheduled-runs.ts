@@ -79,7 +79,7 @@ function stopStandbyRuns(draft: PlanDraft, service: Service): void {
 
 /** Returns the time of the next run, or undefined if the service is not a cron job. */
 export function nextRunAtMs(
-  view: ClusterView,
+  view: Pick<ClusterView, "tasksByService" | "standbysByService">,
   service: Service,
   nowMs: UnixMs,
 ): UnixMs | undefined {

@@ -342,6 +342,10 @@ export const nodeUsage = z.object({
     })
     .exactOptional(),
   tasks: z.array(taskUsage).max(USAGE_TASKS_MAX),
+  /** The expiry of the node's certificate, and the error if its renewal is failing. Version 0.2.0 omits it. */
+  certificate: z
+    .object({ notAfterMs: z.number(), failure: displayText.exactOptional() })
+    .exactOptional(),
   /** The recent history of the host or of one task, if requested. */
   past: z.array(usagePoint).max(USAGE_POINTS_MAX).exactOptional(),
 });

@@ -2,6 +2,7 @@
  * The list of all routes that have a handler. The agent imports this module on first use, because loading it takes
  * several megabytes of memory.
  */
+import { ALERT_ROUTES } from "./alerts.ts";
 import { ATTACH_ROUTES } from "./attach.ts";
 import { BACKUP_ROUTES } from "./backups.ts";
 import { BUILD_ROUTE } from "./builds.ts";
@@ -41,6 +42,7 @@ import { STARTUP_ROUTES } from "./startup.ts";
 
 export const ALL_ROUTES: readonly ServedRoute[] = [
   ...STARTUP_ROUTES,
+  ...ALERT_ROUTES,
   ...ATTACH_ROUTES,
   ...BACKUP_ROUTES,
   BUILD_ROUTE,

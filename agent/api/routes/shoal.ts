@@ -8,6 +8,7 @@ import type { ClusterView } from "../../../core/store/view.ts";
 import { nodeName } from "../../specs/request/lookup.ts";
 import { vaultStatus } from "../../sealing/data-keys.ts";
 import { currentCaller } from "../request/caller.ts";
+import { alertMetrics } from "./alerts.ts";
 import { whyReport } from "./why.ts";
 import {
   foreignNames,
@@ -388,7 +389,8 @@ export const SHOAL_ROUTES = [
     handler: async (c, context) => {
       const { deps } = context;
       c.header("Content-Type", "text/plain; version=0.0.4; charset=utf-8");
-      return c.body(filterMetrics(context, await deps.metrics()));
+      const [metrics, alerts] = await Promise.all([deps.metrics(), alertMetrics(deps)]);
+      return c.body(filterMetrics(context, metrics) + alerts);
     },
   }),
 ];

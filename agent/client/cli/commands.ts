@@ -20,6 +20,7 @@ import {
   addVolumeBackupCommands,
   withRepositoryKeys,
 } from "./backup-commands.ts";
+import { addAlertCommands } from "./alert-commands.ts";
 import { addCompletionCommands } from "./completion-commands.ts";
 import { requireDryRunForJson } from "./dry-run-json.ts";
 import { addDeployCommand } from "./deploy-command.ts";
@@ -65,6 +66,7 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addClusterCreateCommand(program);
   addDeployCommand(program);
   addInspectionCommands(program);
+  addAlertCommands(program);
   addSocketAndNetworkCommands(program);
   addAdministrationCommands(program);
   addStackCommands(program);

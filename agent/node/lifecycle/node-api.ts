@@ -21,6 +21,7 @@ import type { ManagerReport } from "./manager-status.ts";
 import type { ResolvConfs } from "../local/resolv-confs.ts";
 import type { EventLogEntry } from "../../event-log/entry.ts";
 import type { EventLog } from "../../event-log/event-log.ts";
+import type { HealthMonitor } from "../../health/monitor.ts";
 import type { LogDeps } from "../../logs/collect.ts";
 import type { ComposeInput, ConvertedStack } from "../../stacks/compose/model.ts";
 import type { Vault } from "../../sealing/vault.ts";
@@ -125,6 +126,11 @@ export type ApiDeps = {
    * @throws {ClusterError} with code `unavailable` if this node is a worker.
    */
   managers(): Promise<ManagerReport[]>;
+  /**
+   * Returns this manager's health monitor (agent/health), which is loaded on first use.
+   * @throws {ClusterError} with code `unavailable` if this node is not a manager.
+   */
+  health(): Promise<HealthMonitor>;
   /** Initializes a cluster (`docker swarm init`), and resolves with this node's ID. */
   init(request: InitRequest): Promise<string>;
   join(request: JoinRequest): Promise<void>;

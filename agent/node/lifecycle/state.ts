@@ -11,6 +11,7 @@ import type { ManagerAddress, ManagerMethod, RpcMethods } from "../../../net/rpc
 import type { RpcPool } from "../../../net/rpc/pool.ts";
 import type { RpcHandlers, RpcServer } from "../../../net/rpc/server.ts";
 import type { NodeIdentity } from "../../host/identity.ts";
+import type { HealthMonitor } from "../../health/monitor.ts";
 import type { EventLog } from "../../event-log/event-log.ts";
 import type { LogRelay } from "../../logs/legacy-relay.ts";
 import type { Departures } from "../../manager/departures.ts";
@@ -122,6 +123,8 @@ export type ManagerServices = {
    * The RPC handlers that this manager's own API calls directly when it is the leader. Absent in the test simulator.
    */
   methods?: ManagerMethods;
+  /** Loads the health monitor. Absent in the simulator. */
+  health?(): Promise<HealthMonitor>;
   stop(): void | Promise<void>;
 };
 

@@ -9,6 +9,7 @@ import { findForWorker, planAttachment } from "../../../core/allocator/attachmen
 import { openVault } from "../../../agent/sealing/vault.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
+import { createHealthMonitor, type HealthMonitor } from "../../../agent/health/monitor.ts";
 import { createSpecVersions } from "../../../agent/manager/spec-versions.ts";
 import { convertStack } from "../../../agent/stacks/compose/inputs.ts";
 import type { EventLogEntry } from "../../../agent/event-log/entry.ts";
@@ -93,6 +94,7 @@ export function createFakePorts(engineSocket: string): FakePorts {
   const random = seededRandom(7);
   const specVersions = createSpecVersions();
   const changeListeners = new Set<Parameters<ApiDeps["onChanges"]>[0]>();
+  let monitor: HealthMonitor | undefined;
   let index = 10;
   let nowMs = START_MS;
   // The directory can be removed at once, because the tests use only the keys held in memory.
@@ -182,6 +184,11 @@ export function createFakePorts(engineSocket: string): FakePorts {
       return outcome.type === "applied" ? outcome.droppedCount : actions.length;
     },
     clusterStatus: async () => ports.raft,
+    health: async () => {
+      if (!ports.local.isManager) await ports.read((view) => view.index);
+      monitor ??= createHealthMonitor(ports);
+      return monitor;
+    },
     managers: async () =>
       ports.raft.members.map(({ nodeId }, place) =>
         place === 2

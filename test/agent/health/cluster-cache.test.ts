@@ -1,10 +1,10 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { createClusterCache } from "../../../../agent/api/routes/cluster-copy.ts";
-import { buildOverview } from "../../../../agent/api/routes/overview.ts";
-import { seededRandom } from "../../../../core/random.ts";
-import { waitFor } from "../../../../scripts/lab/command.ts";
-import { makeTask } from "../fake-ports.ts";
-import { type ApiLab, createLab } from "../lab.ts";
+import { createClusterCache } from "../../../agent/health/cluster-cache.ts";
+import { buildOverview } from "../../../agent/health/overview.ts";
+import { seededRandom } from "../../../core/random.ts";
+import { waitFor } from "../../../scripts/lab/command.ts";
+import { makeTask } from "../api/fake-ports.ts";
+import { type ApiLab, createLab } from "../api/lab.ts";
 
 let lab: ApiLab;
 beforeEach(() => {
@@ -37,10 +37,10 @@ test("the cache matches the state after any sequence of changes", async () => {
       await ports.propose([{ type: "remove", table: "task", id: task.id }]);
     else await ports.propose([{ type: "remove", table: "service", id: service.id }]);
     if (step % 7 === 0) {
-      const seen = buildOverview(await copy());
+      const seen = buildOverview(await copy(), 0);
       const byId = <T extends { id: string }>(list: T[]) =>
         list.toSorted((a, b) => (a.id < b.id ? -1 : 1));
-      const wanted = buildOverview(ports.rows);
+      const wanted = buildOverview(ports.rows, 0);
       expect(seen.index).toBe(wanted.index);
       expect(byId(seen.tasks)).toEqual(byId(wanted.tasks));
       expect(byId(seen.services)).toEqual(byId(wanted.services));

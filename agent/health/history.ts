@@ -1,0 +1,90 @@
+/** Decides which findings fire, given the previous evaluation, and records what the next evaluation needs. */
+import type { Alert } from "./alert.ts";
+import {
+  type AlertMemory,
+  type CheckContext,
+  type Finding,
+  type HealthHistory,
+  MINUTE_MS,
+} from "./check.ts";
+
+/** How long a consequence may outlast its cause, for example while a service starts again after its node is back. */
+const RECOVERY_MS = 3 * MINUTE_MS;
+/** How long a problem may outlast the normal transition that explained it. */
+const TRANSITION_MS = 10_000;
+
+export type FiringAlert = { alert: Alert; causeId?: string };
+
+/** Adds the findings that are not confirmed yet to `context.unknown`. */
+export function settle(context: CheckContext): {
+  firing: Map<string, FiringAlert>;
+  history: HealthHistory;
+} {
+  const { findings, nowMs, history: before } = context;
+  const firing = new Map<string, FiringAlert>();
+  const history = new Map<string, AlertMemory>();
+  const visited = new Set<string>();
+
+  /** Settles the finding after its causes. A cycle of causes ends at the finding that was visited first. */
+  const isFiring = (id: string): boolean => {
+    const finding = findings.get(id);
+    if (finding && !visited.has(id)) {
+      visited.add(id);
+      settleOne(finding, finding.causeIds?.find(isFiring));
+    }
+    return firing.has(id);
+  };
+
+  const settleOne = (finding: Finding, causeId: string | undefined) => {
+    const { causeIds: _, isExpected, confirmMs = 0, ...alert } = finding;
+    const { id, kind, subject, severity } = alert;
+    const old = before.get(id);
+    const wasFiring = old?.severity !== undefined;
+    const isContinued = wasFiring || confirmMs > 0;
+    const sinceMs = Math.min(
+      alert.sinceMs ?? nowMs,
+      (isContinued ? old?.sinceMs : undefined) ?? nowMs,
+    );
+    const { wasRoot, quietUntilMs = 0 } = old ?? {};
+    const fire = (memory: Partial<AlertMemory>) => {
+      history.set(id, { kind, subjectId: subject.id, sinceMs, severity, ...memory });
+      const since = alert.sinceMs === undefined ? {} : { sinceMs };
+      firing.set(id, {
+        alert: { ...alert, ...since },
+        ...(causeId === undefined ? {} : { causeId }),
+      });
+    };
+    const hold = (untilMs: number) =>
+      history.set(id, { kind, subjectId: subject.id, sinceMs, quietUntilMs: untilMs });
+
+    if (causeId !== undefined) fire(wasRoot ? { wasRoot } : { quietUntilMs: nowMs + RECOVERY_MS });
+    else if (wasRoot) fire({ wasRoot });
+    else if (isExpected) hold(Math.max(quietUntilMs, nowMs + TRANSITION_MS));
+    else if (nowMs < quietUntilMs) hold(quietUntilMs);
+    else if (confirmMs > 0 && nowMs - sinceMs < confirmMs) {
+      hold(0);
+      context.unknown.push({ kinds: [kind], subject, reason: `Not confirmed yet: ${alert.title}` });
+    } else fire({ wasRoot: true });
+  };
+
+  for (const id of findings.keys()) isFiring(id);
+  keepMemories(context, history);
+  return { firing, history };
+}
+
+/** Keeps the memory of alerts whose check could not run, and the recovery period of alerts that have just ended. */
+function keepMemories(
+  { history: before, unknown, nowMs }: CheckContext,
+  history: Map<string, AlertMemory>,
+): void {
+  const unknownKeys = new Set(
+    unknown.flatMap(({ kinds, subject }) => kinds.map((kind) => `${kind} ${subject?.id ?? ""}`)),
+  );
+  for (const [id, old] of before) {
+    if (history.has(id)) continue;
+    const { kind, subjectId, sinceMs, quietUntilMs = 0 } = old;
+    const isUnknown = unknownKeys.has(`${kind} `) || unknownKeys.has(`${kind} ${subjectId}`);
+    if (isUnknown && old.severity !== undefined) history.set(id, old);
+    else if (nowMs < quietUntilMs) history.set(id, { kind, subjectId, sinceMs, quietUntilMs });
+  }
+}
