@@ -3,6 +3,7 @@
 import type { Child } from "hono/jsx/dom";
 import { AlertsPage } from "./pages/alerts.tsx";
 import { NotificationsPage } from "./pages/notifications.tsx";
+import { OverviewPage } from "./pages/overview.tsx";
 
 import { EventsPage } from "./pages/events.tsx";
 import { HistoryPage } from "./pages/history.tsx";
@@ -44,7 +45,7 @@ function tenSeconds(): string {
 
 const ROUTES = new Map<string, Route>(
   Object.entries({
-    "": { show: () => <AlertsPage /> },
+    "": { show: () => <OverviewPage /> },
     alerts: { show: () => <AlertsPage /> },
     notifications: { show: () => <NotificationsPage /> },
 
