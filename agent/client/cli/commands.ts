@@ -118,10 +118,10 @@ function addInspectionCommands(program: Command): void {
     )
     .option("--read-only", "Disable all actions in the console that change the cluster")
     .option("--port <number>", "Port on 127.0.0.1; 0 selects a free port", "0")
-    .action((flags: UiFlags, command: Command) =>
+    .action((_flags: UiFlags, command: Command) =>
       runWithClient(command, "changes", async (api) => {
         const { runConsole } = await import("./ui.ts");
-        await runConsole(api, flags);
+        await runConsole(api, command.optsWithGlobals<UiFlags>());
       }),
     );
 

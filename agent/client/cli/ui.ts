@@ -2,9 +2,10 @@
 import { ClusterError } from "../../../core/errors.ts";
 import type { ClusterApi } from "../api-client.ts";
 import { startConsole } from "../console/serve.ts";
+import { dockerEndpoint, type EndpointFlags } from "../endpoint.ts";
 import { print } from "./print.ts";
 
-export type UiFlags = { readOnly?: boolean; port: string };
+export type UiFlags = EndpointFlags & { readOnly?: boolean; port: string };
 
 /**
  * Runs `shoal ui`, which serves the web console.
@@ -21,7 +22,9 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
   }
   // Test the connection, so that an error is reported before the user opens a browser.
   await api.json("/shoal/v1/picture");
-  const server = await startConsole({ api, port, isReadOnly: flags.readOnly ?? false });
+  const hasAddress = flags.socket !== undefined || flags.host !== undefined;
+  const name = hasAddress ? undefined : dockerEndpoint(process.env, flags.context)?.context;
+  const server = await startConsole({ api, port, name, isReadOnly: flags.readOnly ?? false });
   print(server.link());
   print(
     "The link can be opened only once, and only on this machine. Press Enter for a new link, or Ctrl-C to stop.",

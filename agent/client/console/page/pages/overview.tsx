@@ -17,7 +17,10 @@ export function OverviewPage() {
     ["updating", "rollback_started"].includes(update?.state ?? ""),
   );
   return (
-    <Page title="Overview" actions={may("steer") ? <LinkButton label="Deploy a stack" to={href("deploy")} /> : null}>
+    <Page
+      title="Overview"
+      actions={may("steer") ? <LinkButton label="Deploy a stack" to={href("deploy")} /> : null}
+    >
       <div class="stats">
         <AlertStat />
         <NodeStat />
@@ -25,7 +28,9 @@ export function OverviewPage() {
         <TaskStat />
       </div>
       <AlertList alerts={alerts.slice(0, ALERTS_SHOWN)} expanded={0} />
-      {alerts.length <= ALERTS_SHOWN ? null : <a href={href("alerts")}>{`All ${alerts.length} alerts`}</a>}
+      {alerts.length <= ALERTS_SHOWN ? null : (
+        <a href={href("alerts")}>{`All ${alerts.length} alerts`}</a>
+      )}
       {changing.length === 0 ? null : (
         <Card title="Updates in progress">
           <ServiceTable services={changing} />
@@ -41,7 +46,13 @@ export function OverviewPage() {
   );
 }
 
-function Stat(props: { to: string; title: string; value: number | string; unit: string; note: string }) {
+function Stat(props: {
+  to: string;
+  title: string;
+  value: number | string;
+  unit: string;
+  note: string;
+}) {
   return (
     <a class="card" href={href(props.to)}>
       <span class="quiet">{props.title}</span>
@@ -62,28 +73,55 @@ function tally(labels: readonly string[]): string {
 
 function AlertStat() {
   const alerts = store.health?.alerts ?? [];
-  const note = [tally(alerts.map(({ severity }) => severity)), isHealthKnown() ? "" : "Some checks could not run"]
+  const note = [
+    tally(alerts.map(({ severity }) => severity)),
+    isHealthKnown() ? "" : "Some checks could not run",
+  ]
     .filter(Boolean)
     .join(". ");
   const value = alerts.length === 0 && !isHealthKnown() ? "?" : alerts.length;
-  return <Stat to="alerts" title="Alerts" value={value} unit="" note={note || "All checks passed"} />;
+  return (
+    <Stat to="alerts" title="Alerts" value={value} unit="" note={note || "All checks passed"} />
+  );
 }
 
 function NodeStat() {
   const nodes = [...store.nodes.values()];
   const others = nodes.map(nodeStatus).filter(({ level }) => level !== "healthy");
   const managers = nodes.filter(({ role }) => role === "manager").length;
-  const note = tally(others.map(({ label }) => label)) || `${count(managers, "manager")}, ${count(nodes.length - managers, "worker")}`;
-  return <Stat to="nodes" title="Nodes" value={nodes.length - others.length} unit={`of ${nodes.length} ready`} note={note} />;
+  const note =
+    tally(others.map(({ label }) => label)) ||
+    `${count(managers, "manager")}, ${count(nodes.length - managers, "worker")}`;
+  return (
+    <Stat
+      to="nodes"
+      title="Nodes"
+      value={nodes.length - others.length}
+      unit={`of ${nodes.length} ready`}
+      note={note}
+    />
+  );
 }
 
 function ServiceStat() {
   const all = [...store.services.values()];
   const services = all.filter(({ mode }) => !mode.endsWith("job"));
-  const others = services.map((service) => serviceStatus(service, alertOf(service.id))).filter(({ level }) => level !== "healthy");
+  const others = services
+    .map((service) => serviceStatus(service, alertOf(service.id)))
+    .filter(({ level }) => level !== "healthy");
   const stacks = new Set(all.flatMap(({ stack }) => stack ?? []));
-  const note = tally(others.map(({ label }) => label)) || `${count(stacks.size, "stack")}, ${count(all.length - services.length, "job")}`;
-  return <Stat to="services" title="Services" value={services.length - others.length} unit={`of ${services.length} healthy`} note={note} />;
+  const note =
+    tally(others.map(({ label }) => label)) ||
+    `${count(stacks.size, "stack")}, ${count(all.length - services.length, "job")}`;
+  return (
+    <Stat
+      to="services"
+      title="Services"
+      value={services.length - others.length}
+      unit={`of ${services.length} healthy`}
+      note={note}
+    />
+  );
 }
 
 function TaskStat() {
@@ -94,5 +132,13 @@ function TaskStat() {
     if (level === "healthy") running++;
     else if (level !== "inactive") others.push(label);
   }
-  return <Stat to="services" title="Tasks" value={running} unit="running" note={tally(others) || "None pending"} />;
+  return (
+    <Stat
+      to="services"
+      title="Tasks"
+      value={running}
+      unit="running"
+      note={tally(others) || "None pending"}
+    />
+  );
 }
