@@ -40,12 +40,13 @@ async function updateService(
     const { Warnings } = response as { Warnings?: string[] | null };
     return Warnings?.length ? { warnings: Warnings } : {};
   } catch (error) {
-    if (!(error instanceof ClusterError) || error.message !== OUT_OF_SEQUENCE) throw error;
-    throw new ClusterError(
-      "failed-precondition",
-      `Nothing was changed, because someone else has updated ${Spec.Name} in the meantime. Review its current configuration and try again`,
-      { cause: error },
-    );
+    if (!(error instanceof ClusterError)) throw error;
+    // Swarm's wording is for programs that match on it.
+    const message =
+      error.message === OUT_OF_SEQUENCE
+        ? `Nothing was changed, because someone else has updated ${Spec.Name} in the meantime. Review its current configuration and try again`
+        : error.message.replace(/^rpc error: code = \w+ desc = /, "");
+    throw new ClusterError(error.code, message, { cause: error });
   }
 }
 
