@@ -2,9 +2,14 @@
 /** The page that lists jobs, and the parts of a service's page that apply only to jobs. */
 import type { Child } from "hono/jsx/dom";
 import type { JobRun } from "../../../../../core/objects/job-run.ts";
+import {
+  replacesRuns,
+  SCHEDULE_LABEL,
+  TIME_ZONE_LABEL,
+} from "../../../../../core/objects/job-schedule.ts";
 import type { ServiceSpec } from "../../../../../core/objects/service.ts";
 import type { Status } from "../../../../health/alert.ts";
-import type { OverviewService } from "../../../../specs/overview.ts";
+import type { OverviewJob, OverviewService } from "../../../../specs/overview.ts";
 import type { JobRuns } from "../../messages/services.ts";
 import {
   ActionButton,
@@ -16,6 +21,7 @@ import {
   Loaded,
   Notice,
   Page,
+  statusRank,
   store,
   Table,
   Time,
@@ -35,9 +41,41 @@ const RESULTS: Record<JobRun["result"], Status> = {
   stopped: { level: "inactive", label: "Stopped", detail: "The next run replaced this run" },
 };
 
+/** The overview of a manager with shoal 0.2.0 does not describe jobs. */
+function describeJob(show: (job: OverviewJob) => Child): (service: OverviewService) => Child {
+  return ({ job }) => (job ? show(job) : <span class="quiet">Unknown</span>);
+}
+
+const schedule = describeJob((job) =>
+  job.schedule === undefined ? <span class="quiet">None</span> : <code>{job.schedule}</code>,
+);
+const nextRun = describeJob(({ nextRunAtMs }) =>
+  nextRunAtMs !== undefined && nextRunAtMs < Date.now() ? "Due" : <Time atMs={nextRunAtMs} />,
+);
+const lastRun = describeJob((job) =>
+  job.lastRun ? <Time atMs={job.lastRun.startedAtMs} /> : <span class="quiet">Never</span>,
+);
+
 const JOB_COLUMNS: Column<OverviewService>[] = [
-  ...Object.values(SERVICE_COLUMNS),
-  { title: "Actions", type: "actions", cell: (job) => <RunNowButton job={job} /> },
+  SERVICE_COLUMNS.name,
+  { ...SERVICE_COLUMNS.status, isMinor: true },
+  { title: "Schedule", isMinor: true, value: ({ job }) => job?.schedule, cell: schedule },
+  { title: "Time zone", isMinor: true, value: ({ job }) => job?.timeZone },
+  { title: "Next run", isMinor: true, value: ({ job }) => job?.nextRunAtMs, cell: nextRun },
+  {
+    title: "Last run",
+    isMinor: true,
+    value: ({ job }) => job?.lastRun?.startedAtMs,
+    cell: lastRun,
+  },
+  {
+    title: "Result",
+    value: ({ job }) => job?.lastRun && statusRank(RESULTS[job.lastRun.result]),
+    cell: describeJob((job) =>
+      job.lastRun ? <Badge {...RESULTS[job.lastRun.result]} /> : <span class="quiet">–</span>,
+    ),
+  },
+  { title: "Actions", type: "actions", cell: (service) => <RunNowButton service={service} /> },
 ];
 
 export function JobsPage() {
@@ -63,7 +101,8 @@ export function JobsPage() {
   );
 }
 
-export function RunNowButton({ job: { id, name, running } }: { job: OverviewService }) {
+export function RunNowButton({ service }: { service: OverviewService }) {
+  const { id, name, running, job } = service;
   return (
     <ActionButton
       label="Run now"
@@ -73,7 +112,7 @@ export function RunNowButton({ job: { id, name, running } }: { job: OverviewServ
       done={`Started a run of ${name}`}
     >
       <p>The new run replaces the tasks and the logs of the last run.</p>
-      {running > 0 ? (
+      {running > 0 || job?.lastRun?.result === "running" ? (
         <Notice level="warning">
           A run is in progress and will be stopped. The overlap policy applies only to scheduled
           runs.
@@ -84,10 +123,20 @@ export function RunNowButton({ job: { id, name, running } }: { job: OverviewServ
 }
 
 export function jobFacts(
-  job: OverviewService,
+  service: OverviewService,
   spec: ServiceSpec | undefined,
 ): (readonly [string, Child])[] {
-  return [];
+  const labels = spec?.Labels ?? {};
+  const { [SCHEDULE_LABEL]: cron, [TIME_ZONE_LABEL]: zone = "UTC" } = labels;
+  const last = ["Last run", lastRun(service)] as const;
+  if (!spec || cron === undefined) return [last];
+  return [
+    ["Schedule", <code>{cron}</code>],
+    ["Time zone", zone],
+    ["Next run", nextRun(service)],
+    last,
+    ["If runs overlap", replacesRuns(spec) ? "Stop the earlier run" : "Skip the new run"],
+  ];
 }
 
 const RUN_COLUMNS: Column<JobRun>[] = [

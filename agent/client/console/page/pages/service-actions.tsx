@@ -2,6 +2,7 @@
 /** The buttons of a service's page, and their dialogs. Each needs the role that the API requires for its request. */
 import { useState } from "hono/jsx/dom";
 import { PROXY_LABEL } from "../../../../../core/objects/ingress.ts";
+import { isScheduled } from "../../../../../core/objects/job-schedule.ts";
 import { TASKS_PER_SERVICE_MAX } from "../../../../../core/objects/service.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
@@ -21,6 +22,7 @@ import {
   pairsProblem,
   TextField,
 } from "../ui/index.ts";
+import { PromoteButton } from "../widgets/plan.tsx";
 import { isJob } from "../widgets/service-table.tsx";
 import { RunNowButton } from "./jobs.tsx";
 import { SpecChanges } from "./service-history.tsx";
@@ -51,9 +53,10 @@ export function ServiceActions(props: Subject & { onWarnings: (warnings: string[
   );
   return (
     <>
+      {service.isCanary && stack !== undefined ? <PromoteButton stack={stack} /> : null}
       {service.mode === "replicated" ? button("Scale", "run", ScaleDialog) : null}
       {isJob(service) ? (
-        <RunNowButton job={service} />
+        <RunNowButton service={service} />
       ) : (
         <ActionButton
           label="Restart"
@@ -93,8 +96,13 @@ function Rollout({
   isRollback,
 }: Subject & { isRollback?: true }) {
   if (isJob(service)) {
-    const isScheduled = effectiveSpec.Labels?.["shoal.schedule"] !== undefined;
-    return <p>{isScheduled ? "The change applies from the next run." : "The job runs again."}</p>;
+    return (
+      <p>
+        {isScheduled(effectiveSpec)
+          ? "The change applies from the next run."
+          : "The job runs again."}
+      </p>
+    );
   }
   if (service.wanted === 0) return <p>The service has no tasks to replace.</p>;
   const { Parallelism = 0, Order } =

@@ -23,6 +23,7 @@ import {
 type Mount = { Type?: string; Source?: string; Target?: string; ReadOnly?: boolean };
 type FileReference = {
   SecretName?: string;
+  ConfigID?: string;
   ConfigName?: string;
   File?: { Name: string; Mode?: number };
 };
@@ -178,7 +179,17 @@ function ContainerCard({ container }: { container: ContainerSpec }) {
 function MountsCard({ mounts }: { mounts: readonly Mount[] }) {
   const columns: Column<Mount>[] = [
     { title: "Type", isMinor: true, cell: ({ Type = "bind" }) => Type },
-    { title: "Source", type: "code", cell: ({ Source }) => Source || "–" },
+    {
+      title: "Source",
+      type: "code",
+      cell: ({ Type, Source }) =>
+        // A templated name stands for one volume per task.
+        Type === "volume" && Source && !Source.includes("{{") ? (
+          <a href={href("volume", Source)}>{Source}</a>
+        ) : (
+          Source || "–"
+        ),
+    },
     { title: "Target", type: "code", cell: ({ Target }) => Target },
     { title: "Mode", cell: ({ ReadOnly }) => (ReadOnly ? "ro" : "rw") },
   ];
@@ -217,8 +228,8 @@ function FilesCard({
       title: kind,
       type: "text",
       // Only a deployer may list secrets and configs.
-      cell: ({ [`${kind}Name` as const]: name }) =>
-        may("steer") ? <a href={href(page)}>{name}</a> : name,
+      cell: ({ [`${kind}Name` as const]: name, ConfigID }) =>
+        may("steer") ? <a href={ConfigID ? href(page, ConfigID) : href(page)}>{name}</a> : name,
     },
     {
       title: "Path",

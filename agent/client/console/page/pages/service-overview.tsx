@@ -21,7 +21,7 @@ import {
   useEvery,
 } from "../ui/index.ts";
 import { AlertsAbout } from "../widgets/alerts.tsx";
-import { isJob, StackLink } from "../widgets/service-table.tsx";
+import { isJob } from "../widgets/service-table.tsx";
 import { NodeLink, statusOfTask, tasksOf } from "../widgets/task-table.tsx";
 import { UpdateProgress } from "../widgets/update.tsx";
 import { Why } from "../widgets/why.tsx";
@@ -41,7 +41,7 @@ export function ServiceOverview(props: {
   state: string;
 }) {
   const { service, details, state } = props;
-  const { id, running, wanted, stack } = service;
+  const { id, running, wanted } = service;
   const { spec, createdAtMs, updatedAtMs } = details.response ?? {};
   const counts = isJob(service)
     ? jobFacts(service, spec)
@@ -57,7 +57,6 @@ export function ServiceOverview(props: {
             ...counts,
             ["Mode", `${MODES[service.mode]}${service.isStateful ? ", stateful" : ""}`],
             ["Image", <code>{service.image}</code>],
-            ["Stack", stack && <StackLink name={stack} />],
             ["Created", <Time atMs={createdAtMs} />],
             ["Updated", <Time atMs={updatedAtMs} />],
           ]}

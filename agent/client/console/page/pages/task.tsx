@@ -91,7 +91,7 @@ function TaskOverview({ task }: { task: NamedTask }) {
             ["Desired state", task.desired],
             ["Exit code", task.exitCode?.toString()],
             ["Image", <code title={task.image}>{shortImage(task.image)}</code>],
-            ["Task ID", <code>{id}</code>],
+            ["Task ID", <code title={id}>{id.slice(0, 12)}</code>],
             ["Container", container && <code title={container}>{container.slice(0, 12)}</code>],
             ["Addresses", addresses.length === 0 ? undefined : addressList],
           ]}

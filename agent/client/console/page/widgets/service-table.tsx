@@ -19,7 +19,7 @@ export function shortImage(image: string): string {
   return image.replace(/(sha256:[0-9a-f]{12})[0-9a-f]{52}$/, "$1…");
 }
 
-export function StackLink({ name }: { name: string | undefined }) {
+function StackLink({ name }: { name: string | undefined }) {
   return name === undefined ? (
     <span class="quiet">–</span>
   ) : (

@@ -25,14 +25,14 @@ const STATUSES: Record<string, Status> = {
 };
 
 /** Returns undefined if the service has had no update, or its last update has completed. */
-export function updateStatus({ update }: OverviewService): Status | undefined {
+export function updateStatus({ update, isCanary }: OverviewService): Status | undefined {
   if (!update || update.state === "completed") return undefined;
   const { state, message: detail, updated, total } = update;
   // After a rollback, the tasks that were never replaced do not count as updated, so the counts would mislead.
   if (state === "rollback_completed") return { level: "inactive", label: "Rolled back", detail };
   const { level, label } = STATUSES[state] ?? { level: "unknown", label: state };
   if (state.startsWith("rollback")) return { level, label, detail };
-  const name = label;
+  const name = isCanary && state === "updating" ? "Canary" : label;
   return { level, label: `${name} ${updated} / ${total}`, detail };
 }
 
@@ -56,11 +56,11 @@ const COLUMNS: Column<Row>[] = [
 ];
 
 export function UpdateProgress({ service }: { service: OverviewService }) {
-  const { update, running, wanted, image } = service;
+  const { update, running, idle = 0, wanted, image } = service;
   const status = updateStatus(service);
   if (!update || !status) return null;
   if (update.state === "rollback_completed") {
-    const isRecovered = running >= wanted;
+    const isRecovered = running + idle >= wanted;
     return (
       <Notice level={isRecovered ? "healthy" : "info"} title="Rollback completed">
         {`The service is back on its earlier configuration, with image ${image}. Tasks running: ${running} of ${wanted}.`}
