@@ -1,9 +1,9 @@
 /** Explains a failed deployment: its cause, the failed task's last log lines, and the state that it left. */
-import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import { ClusterError } from "../../../core/errors.ts";
 import type { RevisionSummary, StackDetails } from "../../api/routes/stack-responses.ts";
 import { isSettled } from "../../stacks/status.ts";
 import type { ApiClient } from "../api-client.ts";
-import { openLog } from "../console/server/log-lines.ts";
+import { readLog } from "../console/server/log-stream.ts";
 
 const LOG_LINES = 20;
 const LOG_LINE_LENGTH_MAX = 500;
@@ -79,14 +79,13 @@ export function failureError(report: {
 export async function taskLog(api: ApiClient, id: string | undefined): Promise<TaskLog> {
   const lines: string[] = [];
   if (id === undefined) return { lines };
-  try {
-    const query = { kind: "tasks", id, tail: LOG_LINES, follow: false };
-    for await (const batch of await openLog(api, query, AbortSignal.timeout(LOG_TIMEOUT_MS))) {
-      lines.push(...batch.map(({ text }) => text.trimEnd().slice(0, LOG_LINE_LENGTH_MAX)));
-    }
-    return { lines: lines.slice(-LOG_LINES) };
-  } catch (error) {
+  const query = { kind: "tasks", id, tail: LOG_LINES, follow: false } as const;
+  for await (const message of readLog(api, query, AbortSignal.timeout(LOG_TIMEOUT_MS))) {
+    if (message.type === "lines")
+      lines.push(...message.lines.map(({ text }) => text.trimEnd().slice(0, LOG_LINE_LENGTH_MAX)));
     // A missing log must not hide the failure itself.
-    return { lines, problem: reasonOf(error) };
+    else if ("reason" in message && message.reason !== "")
+      return { lines, problem: message.reason };
   }
+  return { lines: lines.slice(-LOG_LINES) };
 }

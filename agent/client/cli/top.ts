@@ -1,173 +1,160 @@
 /** `shoal top`: a live terminal view of the cluster, with keys for logs, shells and actions. */
-import { emitKeypressEvents } from "node:readline";
+import { emitKeypressEvents, type Key } from "node:readline";
+import { PassThrough } from "node:stream";
 import { ClusterError } from "../../../core/errors.ts";
 import type { NodeUsage } from "../../../net/rpc/methods.ts";
-import { act } from "../console/server/act.ts";
+import type { Overview } from "../../specs/overview.ts";
 import type { ClusterApi } from "../api-client.ts";
-import { emptyClusterState, snapshotOfState, applyUpdate } from "../console/cluster-state.ts";
-import { openLog } from "../console/server/log-lines.ts";
-import { openShell } from "../console/shell.ts";
-import {
-  type Effect,
-  FIRST_STATE,
-  pressKey,
-  renderPlain,
-  renderTop,
-  rowsOf,
-} from "../console/top.ts";
-import { type UsageIndex, indexUsage } from "../console/usage.ts";
+import { applyUpdate, emptyClusterState, taskNameOf } from "../console/cluster-state.ts";
+import { act } from "../console/server/act.ts";
+import { type Effect, keyName, pressKey } from "../console/top/keys.ts";
+import { renderPlain, renderTop } from "../console/top/render.ts";
+import { rowsOf } from "../console/top/rows.ts";
+import { type Row, stateOfList, type View } from "../console/top/state.ts";
+import { openTerminal } from "../console/top/terminal.ts";
+import { type FullScreenView, showLog, showShell } from "../console/top/views.ts";
+import { indexUsage, type UsageIndex } from "../console/usage.ts";
 import { createWatch } from "../console/watch.ts";
+import { createHealthReader } from "../health-reader.ts";
 import { print } from "./print.ts";
 
-const ENTER_ALTERNATE_SCREEN = "\u001b[?1049h\u001b[?25l";
-const LEAVE_ALTERNATE_SCREEN = "\u001b[?25h\u001b[?1049l";
-const LOG_LINES = 200;
 const USAGE_PERIOD_MS = 2_000;
-
-type Key = { name?: string; ctrl?: boolean };
 
 /** Runs until the user presses q. Without a terminal, prints the current alerts once. */
 export async function runTop(api: ClusterApi): Promise<void> {
-  // Test the connection before switching to the terminal's alternate screen, so that an error stays visible.
-  await api.json("/shoal/v1/picture");
-  const cluster = emptyClusterState();
-  const { stdin, stdout } = process;
-  if (!stdin.isTTY || !stdout.isTTY) {
-    const first = Promise.withResolvers<void>();
-    const stop = createWatch(api).follow((update) => {
-      applyUpdate(cluster, update);
-      if (cluster.cluster) first.resolve();
-    });
-    await first.promise;
-    stop();
-    print(renderPlain(snapshotOfState(cluster), Date.now()));
-    return;
-  }
+  // This also tests the connection before the terminal switches to its alternate screen, so an error stays visible.
+  const overview = (await api.json("/shoal/v1/picture")) as Overview;
+  if (process.stdin.isTTY && process.stdout.isTTY) await runScreen(api);
+  else print(renderPlain(overview, await createHealthReader(api)({ overview, shouldWait: true })));
+}
 
-  let state = FIRST_STATE;
-  /** The handler for keyboard input while a log or shell is open. Undefined while the lists are shown. */
-  let inputHandler: ((bytes: Uint8Array) => void) | undefined;
-  let usage: UsageIndex | undefined;
-  const rows = () => rowsOf(state, snapshotOfState(cluster), Date.now(), usage);
-  const draw = () => {
-    if (inputHandler) return;
-    const size = { rows: stdout.rows, columns: stdout.columns };
-    const lines = renderTop(state, rows(), snapshotOfState(cluster), {
-      failure: cluster.failure,
-      size,
-    });
-    stdout.write(`\u001b[H${lines.map((line) => `${line}\u001b[K`).join("\r\n")}`);
-  };
+async function runScreen(api: ClusterApi): Promise<void> {
+  const { stdin, stdout } = process;
+  const cluster = emptyClusterState();
   const ended = Promise.withResolvers<void>();
+  let state = stateOfList("alerts");
+  let usage: UsageIndex | undefined;
+  /** The log or shell that has the terminal. */
+  let fullScreen: FullScreenView | undefined;
+  /** Sorting 10,000 tasks again for every key press would make scrolling slow. */
+  let cached: { view: View; rows: Row[] } | undefined;
+
+  const rows = () => {
+    if (cached?.view !== state.view)
+      cached = { view: state.view, rows: rowsOf(state.view, cluster, usage) };
+    return cached.rows;
+  };
+  const draw = () => {
+    if (fullScreen) return;
+    // A serial console reports a size of zero.
+    const size = { rows: stdout.rows || 24, columns: stdout.columns || 80 };
+    terminal.draw(renderTop(state, rows(), cluster, size));
+  };
+  const onData = () => {
+    cached = undefined;
+    draw();
+  };
+  const say = (message: string) => {
+    state = { ...state, message };
+    draw();
+  };
   const run = async (effect: Effect) => {
     if (effect.type === "quit") ended.resolve();
+    else if (effect.type === "suspend") terminal.suspend();
     else if (effect.type === "act") {
+      say("Working…");
       await act(api, effect.action);
-      state = { ...state, message: "Done" };
+      say("Done");
     } else {
-      stdout.write(`${LEAVE_ALTERNATE_SCREEN}\u001b[2J\u001b[H`);
-      const view = effect.type === "log" ? showLog(api, effect) : showShell(api, effect.container);
-      inputHandler = view.input;
-      await view.ended;
-      inputHandler = undefined;
-      stdout.write(ENTER_ALTERNATE_SCREEN);
+      terminal.useScreen("normal");
+      fullScreen =
+        effect.type === "log"
+          ? showLog(api, effect, (id) => taskNameOf(cluster, id))
+          : showShell(api, effect.container);
+      const message = await fullScreen.ended;
+      fullScreen.close();
+      fullScreen = undefined;
+      terminal.useScreen("alternate");
+      say(message);
     }
   };
-  const onKey = (text: string | undefined, key: Key) => {
-    if (inputHandler) return;
-    const name = key.ctrl && key.name === "c" ? "q" : (key.name ?? text ?? "");
-    const next = pressKey(state, name, rows(), snapshotOfState(cluster));
+
+  // The decoder gets only the lists' input. Otherwise it would deliver the Escape that closes a log after a delay.
+  const keys = new PassThrough();
+  emitKeypressEvents(keys);
+  keys.on("keypress", (text: string | undefined, key: Key) => {
+    if (fullScreen) return;
+    const next = pressKey(state, keyName(text, key), rows(), cluster);
     state = next.state;
     draw();
     if (!next.effect) return;
-    run(next.effect)
-      .catch((error: unknown) => {
-        if (!(error instanceof ClusterError)) throw error;
-        state = { ...state, message: error.message };
-      })
-      .finally(draw);
-  };
-
-  // Register this handler before the keypress decoder. Otherwise the key that opens a log or shell would also be sent
-  // to that log or shell as input.
-  stdin.on("data", (bytes: Uint8Array) => inputHandler?.(bytes));
-  emitKeypressEvents(stdin);
-  stdin.setRawMode(true);
-  stdin.on("keypress", onKey);
-  stdout.on("resize", draw);
-  stdout.write(ENTER_ALTERNATE_SCREEN);
-  const stop = createWatch(api).follow((update) => {
-    applyUpdate(cluster, update);
-    draw();
+    run(next.effect).catch((error: unknown) =>
+      error instanceof ClusterError ? say(error.message) : ended.reject(error),
+    );
   });
-  const refreshUsage = async () => {
-    // Skip the request while the screen shows the alerts, a log or a shell, because none of them displays resource
-    // usage.
-    if (!inputHandler && state.list !== "alerts") usage = await fetchUsage(api);
-    draw();
-  };
-  const usageTimer = setInterval(() => void refreshUsage(), USAGE_PERIOD_MS);
-  await ended.promise;
-  clearInterval(usageTimer);
-  stop();
-  stdin.setRawMode(false);
-  stdin.pause();
-  stdout.write(LEAVE_ALTERNATE_SCREEN);
-}
 
-/**
- * Fetches the cluster's resource usage. On failure it returns undefined and prints nothing, because the screen already
- * reports an unreachable manager.
- */
-async function fetchUsage(api: ClusterApi): Promise<UsageIndex | undefined> {
+  const terminal = openTerminal(draw);
+  // An error must be printed after the alternate screen is gone.
+  process.on("uncaughtException", ended.reject).on("unhandledRejection", ended.reject);
+  stdin.on("data", (bytes: Uint8Array) =>
+    fullScreen ? fullScreen.input(bytes) : keys.write(bytes),
+  );
+  stdin.on("end", ended.resolve);
+  const stopWatch = createWatch(api).follow((update) => {
+    applyUpdate(cluster, update);
+    onData();
+  });
+  const stopUsage = pollUsage(
+    api,
+    () => !fullScreen && state.view.list !== "alerts",
+    (next) => {
+      if (next === usage) return;
+      usage = next;
+      onData();
+    },
+  );
   try {
-    return indexUsage((await api.json("/shoal/v1/use")) as NodeUsage[]);
-  } catch (error) {
-    if (error instanceof ClusterError) return undefined;
-    throw error;
+    draw();
+    await ended.promise;
+  } finally {
+    stopUsage();
+    stopWatch();
+    fullScreen?.close();
+    terminal.close();
+    process.off("uncaughtException", ended.reject).off("unhandledRejection", ended.reject);
   }
 }
 
-type FullScreenView = { input(bytes: Uint8Array): void; ended: Promise<void> };
-
-/** Follows a log until a key is pressed. */
-function showLog(api: ClusterApi, { kind, id }: { kind: string; id: string }): FullScreenView {
-  const abort = new AbortController();
-  const ended = Promise.withResolvers<void>();
-  const run = async () => {
-    const log = await openLog(api, { kind, id, tail: LOG_LINES, follow: true }, abort.signal);
-    for await (const lines of log) {
-      for (const { at, text } of lines) process.stdout.write(`${at.slice(11, 19)} ${text}\r\n`);
+/**
+ * Polls the resource usage while `isShown` returns true. A failure clears the usage without a message, because the
+ * screen already reports an unreachable manager. Returns a function that stops polling.
+ */
+function pollUsage(
+  api: ClusterApi,
+  isShown: () => boolean,
+  onUsage: (usage: UsageIndex | undefined) => void,
+): () => void {
+  let request: AbortController | undefined;
+  const poll = async () => {
+    if (request) return;
+    request = new AbortController();
+    try {
+      const { signal } = request;
+      onUsage(
+        isShown()
+          ? indexUsage((await api.json("/shoal/v1/use", { signal })) as NodeUsage[])
+          : undefined,
+      );
+    } catch (error) {
+      if (!(error instanceof ClusterError)) throw error;
+      onUsage(undefined);
+    } finally {
+      request = undefined;
     }
-    process.stdout.write("End of log. Press any key to return\r\n");
   };
-  run().catch((error: unknown) => {
-    if (!abort.signal.aborted)
-      process.stdout.write(`${String(error)}. Press any key to return\r\n`);
-  });
-  return {
-    input: () => {
-      abort.abort();
-      ended.resolve();
-    },
-    ended: ended.promise,
-  };
-}
-
-/** Attaches the terminal to a shell in the container until the shell exits. */
-function showShell(api: ClusterApi, container: string): FullScreenView {
-  const ended = Promise.withResolvers<void>();
-  const { stdout } = process;
-  const shell = openShell(api, container, {
-    send: (bytes) => void stdout.write(bytes),
-    waitingBytes: () => stdout.writableLength,
-    close: () => ended.resolve(),
-  });
-  const resize = () => shell.resize({ rows: stdout.rows, columns: stdout.columns });
-  resize();
-  stdout.on("resize", resize);
-  return {
-    input: (bytes) => shell.input(bytes),
-    ended: ended.promise.finally(() => stdout.off("resize", resize)),
+  const timer = setInterval(() => void poll(), USAGE_PERIOD_MS);
+  return () => {
+    clearInterval(timer);
+    request?.abort();
   };
 }

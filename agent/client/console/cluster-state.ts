@@ -1,9 +1,7 @@
 /** The copy of the cluster state that the browser or `shoal top` displays, and the pure functions that update it. */
 import type { OverviewNode, OverviewService, OverviewTask } from "../../specs/overview.ts";
-import type { ClusterState, Update } from "./messages/cluster.ts";
-import type { HealthReport } from "../../health/alert.ts";
-import type { ClusterSnapshot } from "./alerts.ts";
-import { unreachableHosts } from "./severity.ts";
+import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
+import { ALERT_KINDS, type HealthReport, type UnknownCheck } from "../../health/alert.ts";
 
 export type ClusterCopyState = {
   nodes: Map<string, OverviewNode>;
@@ -42,34 +40,41 @@ function applyChanges<T>(objects: Map<string, T>, changes: Record<string, T | nu
   }
 }
 
-export function snapshotOfState({
-  nodes,
-  services,
-  tasks,
-  cluster,
-}: ClusterCopyState): ClusterSnapshot {
+/** Returns the health of a cluster that cannot be asked. The last alerts stay, because they are not known to be resolved. */
+export function unknownHealth(last: HealthReport | undefined, reason: string): HealthReport {
+  return { alerts: last?.alerts ?? [], unknown: [{ kinds: [...ALERT_KINDS], reason }] };
+}
+
+/** Returns true if the report says nothing about most of the cluster. */
+export function isHealthUnknown(health: HealthReport | undefined): boolean {
+  return health?.unknown.some(coversMostChecks) ?? true;
+}
+
+/** A manager without a leader can check only itself. */
+export function coversMostChecks({ kinds, subject }: UnknownCheck): boolean {
+  return !subject && kinds.length > ALERT_KINDS.length / 2;
+}
+
+/** Returns a task's name, such as `web.2`. Searches both the current tasks and the services' recently failed tasks. */
+export function taskNameOf({ tasks, services }: ClusterCopyState, id: string): string {
+  const name = tasks.get(id)?.name;
+  if (name !== undefined) return name;
+  for (const { failures } of services.values()) {
+    const failed = failures.find(({ taskId }) => taskId === id);
+    if (failed) return failed.name;
+  }
+  return id.slice(0, 8);
+}
+
+export function partsOf({ nodes, services, tasks }: ClusterCopyState): Parts {
   return {
     nodes: [...nodes.values()],
     services: [...services.values()],
     tasks: [...tasks.values()],
-    cluster,
   };
 }
 
 /** Formats a count with its noun: `1 task`, `3 tasks`. */
 export function count(number: number, noun: string): string {
   return `${number} ${noun}${number === 1 ? "" : "s"}`;
-}
-
-/** Summarizes the cluster: `30 hosts, 3 services, 7 running tasks`. */
-export function summaryOf({ nodes, services, tasks }: ClusterSnapshot): string {
-  const offlineHosts = unreachableHosts(nodes);
-  const running = tasks.filter(
-    ({ state, nodeId = "" }) => state === "running" && !offlineHosts.has(nodeId),
-  ).length;
-  return [
-    count(nodes.length, "host"),
-    count(services.length, "service"),
-    count(running, "running task"),
-  ].join(", ");
 }

@@ -1,5 +1,5 @@
 /** The console's HTTP server: assets, API calls and live updates. guard.ts authenticates every request. */
-import { type Context, Hono } from "hono";
+import { Hono } from "hono";
 import { bodyLimit } from "hono/body-limit";
 import { upgradeWebSocket, websocket } from "hono/bun";
 import type { WSEvents } from "hono/ws";
@@ -11,15 +11,11 @@ import type { ClusterApi } from "../api-client.ts";
 import { ConsoleDocument } from "./document.tsx";
 import { createGuard } from "./guard.ts";
 import { logRoutes } from "./server/logs.ts";
-import type { Update } from "./messages/cluster.ts";
+import { updateRoutes } from "./server/updates.ts";
 import { createSessionReader } from "./session.ts";
 import { openShell, type Shell } from "./shell.ts";
 import { createWatch } from "./watch.ts";
 
-/** Maximum number of browser tabs that receive live updates. */
-const FOLLOWERS_MAX = 64;
-/** A tab that has this many unread updates is disconnected. It then reconnects and receives the full state. */
-const UPDATES_WAITING_MAX = 100;
 /** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 
@@ -49,7 +45,6 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const watch = createWatch(api);
   const readSession = createSessionReader(options);
   let port = options.port;
-  let followerCount = 0;
 
   const requireWritable = () => {
     if (isReadOnly) {
@@ -69,16 +64,7 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
     const session = await readSession();
     return c.html(ConsoleDocument({ session, styleNonce: guard.styleNonce }));
   });
-  pages.get("/events", (c) => {
-    if (followerCount >= FOLLOWERS_MAX) {
-      throw new ClusterError(
-        "busy",
-        `The console is already open in ${FOLLOWERS_MAX} tabs: close some of them`,
-      );
-    }
-    followerCount++;
-    return eventStream(c, watch.follow, () => void followerCount--);
-  });
+  updateRoutes(pages, watch.follow);
   for (const area of AREAS) area.routes(pages, api);
   logRoutes(pages, api);
   pages.post("/do", async (c) => {
@@ -118,7 +104,7 @@ function listen(port: number, app: Hono) {
       hostname: "127.0.0.1",
       port,
       development: false,
-      // Disable the idle timeout, because event and log streams can be silent for a long time.
+      // Disable the idle timeout, because an action can take a long time.
       idleTimeout: 0,
       fetch: (request, server) => app.fetch(request, { server }),
       websocket,
@@ -133,37 +119,6 @@ function listen(port: number, app: Hono) {
       },
     );
   }
-}
-
-/** Streams updates as server-sent events. A browser that stops reading is disconnected and then reconnects. */
-function eventStream(
-  c: Context,
-  follow: (onUpdate: (update: Update) => void) => () => void,
-  onEnd: () => void,
-): Response {
-  const encoder = new TextEncoder();
-  let stop: (() => void) | undefined;
-  const end = () => {
-    if (!stop) return;
-    stop();
-    stop = undefined;
-    onEnd();
-  };
-  const body = new ReadableStream<Uint8Array>(
-    {
-      start: (controller) => {
-        stop = follow((update) => {
-          controller.enqueue(encoder.encode(`data: ${JSON.stringify(update)}\n\n`));
-          if ((controller.desiredSize ?? 0) > 0) return;
-          end();
-          controller.close();
-        });
-      },
-      cancel: end,
-    },
-    { highWaterMark: UPDATES_WAITING_MAX },
-  );
-  return c.body(body, 200, { "Content-Type": "text/event-stream" });
 }
 
 /**

@@ -1,7 +1,6 @@
 /** Pure functions that index and format resource usage for the web console and `shoal top`. */
 import { sizeText } from "../../../core/size-text.ts";
 import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
-import type { ClusterState } from "./messages/cluster.ts";
 
 export type UsageIndex = {
   nodes: ReadonlyMap<string, NodeUsage>;
@@ -53,28 +52,4 @@ export function sumOf(usages: readonly ResourceUsage[], count: number): Resource
     cpus: usages.reduce((sum, { cpus }) => sum + cpus, 0),
     memoryBytes: usages.reduce((sum, { memoryBytes }) => sum + memoryBytes, 0),
   };
-}
-
-/** An alert is raised when this fraction of a host's disk or memory is in use. */
-const FULL = { disk: 0.9, memory: 0.95 } as const;
-
-/**
- * Finds the hosts whose disk or memory is nearly full. The used fraction is rounded to a whole percent, so that tiny
- * changes do not trigger an update to the browser.
- */
-export function fullHosts(nodes: readonly NodeUsage[]): NonNullable<ClusterState["full"]> {
-  return nodes.flatMap(({ nodeId, host }) => {
-    const { space, memoryBytes = 0, memoryLimitBytes = 0 } = host ?? {};
-    const shares = {
-      disk: space && space.sizeBytes > 0 ? 1 - space.freeBytes / space.sizeBytes : 0,
-      memory: memoryLimitBytes > 0 ? memoryBytes / memoryLimitBytes : 0,
-    };
-    return (["disk", "memory"] as const)
-      .map((resource) => ({
-        nodeId,
-        what: resource,
-        share: Math.floor(shares[resource] * 100) / 100,
-      }))
-      .filter(({ what: resource, share }) => share >= FULL[resource]);
-  });
 }

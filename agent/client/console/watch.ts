@@ -1,172 +1,160 @@
 /** Polls the cluster once per second while any page is subscribed, and sends the subscribers the changes. */
 import { ClusterError } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
-import type { NodeUsage } from "../../../net/rpc/methods.ts";
+import { createHealthReader } from "../health-reader.ts";
+import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./cluster-state.ts";
 import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
-import { fullHosts } from "./usage.ts";
+import { poll, POLL_TIMES, type PollApi, type PollTimes } from "./poll.ts";
 
-const PERIOD_MS = 1_000;
-const RETRY_MS = 2_000;
-/** Interval between checks for nearly full disks and memory on the hosts. It is long because both fill up slowly. */
-const FULL_PERIOD_MS = 30_000;
-const KINDS = ["nodes", "services", "tasks"] as const;
-
-type Known = Record<(typeof KINDS)[number], Map<string, string>>;
+type Subscriber = (update: Update) => void;
 export type Watch = {
   /**
-   * Subscribes to updates: calls `onUpdate` with the full state, and then with each change. Returns a function that
-   * unsubscribes.
+   * Subscribes to updates: calls `onUpdate` with the full state once there is one, and then with each change. Returns a
+   * function that unsubscribes.
    */
-  follow(onUpdate: (update: Update) => void): () => void;
+  follow(onUpdate: Subscriber): () => void;
 };
 
-export function createWatch(api: ClusterApi): Watch {
-  const subscribers = new Set<(update: Update) => void>();
-  /** The JSON of each object as it was last sent to the subscribers, used to detect changes. */
-  const known: Known = { nodes: new Map(), services: new Map(), tasks: new Map() };
-  let cluster = "";
-  let failure = "";
-  let etag = "";
-  let isRunning = false;
-  let full: ClusterState["full"];
-  let fullAtMs = Number.NEGATIVE_INFINITY;
-
-  /**
-   * Checks for hosts whose disk or memory is nearly full. The check queries every host. It runs in the background, so
-   * that a slow host cannot delay the once-per-second poll.
-   */
-  const checkCapacity = async () => {
-    if (performance.now() - fullAtMs < FULL_PERIOD_MS) return;
-    fullAtMs = performance.now();
-    try {
-      full = fullHosts((await api.json("/shoal/v1/use")) as NodeUsage[]);
-    } catch (error) {
-      // Ignore the error: older managers lack this route, and the main poll reports any other failure.
-      if (!(error instanceof ClusterError)) throw error;
-      full = undefined;
-    }
-  };
-
-  const poll = async (): Promise<Update> => {
-    const response = await api.call("/shoal/v1/picture", {
-      headers: etag === "" ? {} : { "if-none-match": etag },
-    });
-    const text = await textOf(response);
-    if (!response.ok && response.status !== 304) {
-      throw new ClusterError("docker", messageOf(text) || `status ${response.status}`);
-    }
-    void checkCapacity();
-    const state = {
-      ...clusterState(await api.json("/shoal/v1/status")),
-      ...(full === undefined || full.length === 0 ? {} : { full }),
-    };
-    // Nothing below this line may throw. changesOf() records the changed objects as already sent, so after an exception
-    // the subscribers would never receive them.
-    const update: Update = {};
-    if (response.ok) {
-      etag = response.headers.get("etag") ?? "";
-      Object.assign(update, changesOf(known, JSON.parse(text) as Parts));
-    }
-    const stateText = JSON.stringify(state);
-    if (stateText !== cluster) update.cluster = state;
-    cluster = stateText;
-    return update;
-  };
-
-  const publish = (update: Update) => {
-    if (Object.keys(update).length === 0) return;
-    for (const onUpdate of subscribers) onUpdate(update);
-  };
-
-  const run = async () => {
-    isRunning = true;
-    while (subscribers.size > 0) {
-      let waitMs = PERIOD_MS;
-      try {
-        const update = await poll();
-        publish(failure === "" ? update : { ...update, failure: "" });
-        failure = "";
-      } catch (error) {
-        if (!(error instanceof ClusterError)) throw error;
-        if (error.message !== failure) publish({ failure: error.message });
-        failure = error.message;
-        waitMs = RETRY_MS;
-      }
-      await Bun.sleep(waitMs);
-    }
-    isRunning = false;
-  };
-
+export function createWatch(api: ClusterApi, times: Partial<PollTimes> = {}): Watch {
+  const subscribers = new Set<Subscriber>();
+  /** The state exists only while it is being polled, so a new subscriber cannot get the state of an earlier visit. */
+  let polling: Polling | undefined;
   return {
     follow: (onUpdate) => {
-      onUpdate(fullUpdate(known, cluster, failure));
+      polling ??= startPolling(api, { ...POLL_TIMES, ...times }, (update) => {
+        for (const subscriber of subscribers) subscriber(update);
+      });
       subscribers.add(onUpdate);
-      if (!isRunning) void run();
-      return () => void subscribers.delete(onUpdate);
+      const full = polling.fullUpdate();
+      if (full) onUpdate(full);
+      return () => {
+        subscribers.delete(onUpdate);
+        if (subscribers.size > 0) return;
+        polling?.stop();
+        polling = undefined;
+      };
     },
   };
 }
 
-/** Returns the objects that have changed since they were last recorded in `known`, and updates `known`. */
-export function changesOf(known: Known, parts: Parts): Update {
-  const update: Record<string, Record<string, unknown>> = {};
-  for (const kind of KINDS) {
-    const before = known[kind];
-    const removed = new Set(before.keys());
-    const changes: Record<string, unknown> = {};
-    for (const object of parts[kind]) {
-      const text = JSON.stringify(object);
-      removed.delete(object.id);
-      if (before.get(object.id) === text) continue;
-      before.set(object.id, text);
-      changes[object.id] = object;
+type Polling = {
+  /** Returns undefined until the first poll has succeeded or failed. */
+  fullUpdate(): Update | undefined;
+  stop(): void;
+};
+
+function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Polling {
+  const abort = new AbortController();
+  const state = emptyClusterState();
+  let etag = "";
+  // The reader's background requests outlive a poll, so each request has its own timeout.
+  const readHealth = createHealthReader({
+    json: (path) =>
+      api.json(path, {
+        signal: AbortSignal.any([abort.signal, AbortSignal.timeout(times.timeoutMs)]),
+      }),
+  });
+
+  const isLoaded = () => state.cluster !== undefined || state.failure !== "";
+  const fullUpdate = (): Update => ({
+    nodes: Object.fromEntries(state.nodes),
+    services: Object.fromEntries(state.services),
+    tasks: Object.fromEntries(state.tasks),
+    ...(state.cluster ? { cluster: state.cluster } : {}),
+    ...(state.health ? { health: state.health } : {}),
+    failure: state.failure,
+  });
+  const publish = (update: Update) => {
+    for (const field of ["cluster", "health", "failure"] as const) {
+      if (Bun.deepEquals(update[field], state[field])) delete update[field];
     }
-    for (const id of removed) {
-      before.delete(id);
-      changes[id] = null;
+    if (Object.keys(update).length === 0) return;
+    const hadState = state.cluster !== undefined;
+    applyUpdate(state, update);
+    if (isLoaded()) send(hadState ? update : fullUpdate());
+  };
+
+  void poll(
+    api,
+    {
+      read: (pollApi) => Promise.all([readOverview(pollApi, etag), readStatus(pollApi)]),
+      onResult: ([overview, cluster]) => {
+        etag = overview?.etag ?? etag;
+        publish({ ...(overview && changesOf(state, overview.parts)), cluster, failure: "" });
+      },
+      onFailure: (failure) => publish({ failure }),
+    },
+    times,
+    abort.signal,
+  );
+  // The health report has its own loop. It queries other nodes, which must not delay the first page, and it must be
+  // able to explain why the overview fails.
+  void poll(
+    api,
+    {
+      read: () =>
+        readHealth(state.cluster && state.failure === "" ? { overview: partsOf(state) } : {}),
+      onResult: (health) => publish({ health }),
+      onFailure: (reason) => publish({ health: unknownHealth(state.health, reason) }),
+    },
+    times,
+    abort.signal,
+  );
+  return { fullUpdate: () => (isLoaded() ? fullUpdate() : undefined), stop: () => abort.abort() };
+}
+
+async function bodyOf(response: Response): Promise<unknown> {
+  const text = await textOf(response);
+  if (response.ok) return JSON.parse(text);
+  throw new ClusterError("docker", messageOf(text) || `status ${response.status}`);
+}
+
+/** Returns undefined if the overview still has this ETag. */
+async function readOverview(
+  api: PollApi,
+  etag: string,
+): Promise<{ etag: string; parts: Parts } | undefined> {
+  const headers: Record<string, string> = etag === "" ? {} : { "if-none-match": etag };
+  const response = await api.call("/shoal/v1/picture", { headers });
+  if (response.status === 304) return undefined;
+  return { etag: response.headers.get("etag") ?? "", parts: (await bodyOf(response)) as Parts };
+}
+
+type Known = Record<keyof Parts, ReadonlyMap<string, unknown>>;
+
+/** Returns the objects that differ from those in `known`. */
+function changesOf(known: Known, parts: Parts): Update {
+  const update: Record<string, Record<string, unknown>> = {};
+  for (const kind of ["nodes", "services", "tasks"] as const) {
+    const before = known[kind];
+    const changes: Record<string, unknown> = {};
+    let kept = 0;
+    for (const object of parts[kind]) {
+      const old = before.get(object.id);
+      if (old) kept++;
+      if (!Bun.deepEquals(old, object)) changes[object.id] = object;
+    }
+    if (kept < before.size) {
+      const ids = new Set(parts[kind].map(({ id }) => id));
+      for (const id of before.keys()) if (!ids.has(id)) changes[id] = null;
     }
     if (Object.keys(changes).length > 0) update[kind] = changes;
   }
   return update;
 }
 
-function fullUpdate(known: Known, cluster: string, failure: string): Update {
-  const all = KINDS.map((kind) => [
-    kind,
-    Object.fromEntries([...known[kind]].map(([id, text]) => [id, JSON.parse(text) as unknown])),
-  ]);
-  return {
-    ...(Object.fromEntries(all) as Update),
-    ...(cluster === "" ? {} : { cluster: JSON.parse(cluster) as ClusterState }),
-    failure,
-  };
-}
-
 type Status = {
   version: string;
-  node: {
-    error?: string;
-    disk?: { state: string; freeBytes: number };
-    certificate?: { notAfterMs?: number; error?: string };
-  };
   raft: {
     leaderId: string | null;
     members: { nodeId: string; isReachable?: boolean; isLearner: boolean }[];
   } | null;
-  raftError: { message: string } | null;
 };
 
-function clusterState(response: unknown): ClusterState {
-  // `response` is the body of GET /shoal/v1/status.
-  const { version, node, raft, raftError } = response as Status;
-  const troubles = [node.error, raftError?.message].filter((text) => text !== undefined);
-  if (node.disk && node.disk.state !== "ok")
-    troubles.push(
-      `The disk of the connected manager is ${node.disk.state === "low" ? "nearly full" : "full"}`,
-    );
+async function readStatus(api: PollApi): Promise<ClusterState> {
+  const { version, raft } = (await bodyOf(await api.call("/shoal/v1/status"))) as Status;
   return {
     version,
-    troubles: [...new Set(troubles)],
     // Leave out Raft learners, which are still catching up and have no vote.
     managers: (raft?.members ?? [])
       .filter(({ isLearner }) => !isLearner)

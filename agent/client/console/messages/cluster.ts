@@ -17,12 +17,6 @@ export type ClusterState = {
   managers: ManagerState[];
   /** Version of the manager that the console is connected to. */
   version: string;
-  /**
-   * Problems of the manager that the console is connected to, such as no leader, a full disk or expiring certificates.
-   */
-  troubles: string[];
-  /** Hosts whose disk or memory is nearly full. `share` is the used fraction, from 0 to 1. */
-  full?: { nodeId: string; what: "disk" | "memory"; share: number }[];
 };
 
 /** Changed objects by ID; null means removed. */

@@ -1,7 +1,6 @@
 /** Converts Docker log streams to plain text lines for display, removing terminal escape sequences. */
-import { ClusterError } from "../../../../core/errors.ts";
 import { plainLine } from "../../../host/plain-text.ts";
-import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
+import { incompleteText } from "../../../logs/render.ts";
 import type { LogLine } from "../messages/logs.ts";
 
 const FRAME_HEAD_BYTES = 8;
@@ -9,27 +8,14 @@ const STDERR = 2;
 /** Longer lines are truncated for display. */
 const LINE_LENGTH_MAX = 10_000;
 const TASK_KEY = "com.docker.swarm.task.id=";
+/** The start of a manager's warning, and the prefix that it has at the end of a response. */
+const INCOMPLETE = incompleteText([]);
+const FINAL_ERROR = /^Error grabbing logs: rpc error: code = Unknown desc = /;
 
 /** Terminal escape sequences: colours, cursor movement, titles. Source: ECMA-48 §5.4, §5.6. */
 const ESCAPES =
   // oxlint-disable-next-line no-control-regex -- the pattern is meant to match control characters
   /\u001b(?:\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\u0007\u001b]*(?:\u0007|\u001b\\)?|[@-Z\\-_])/g;
-
-export type LogQuery = { kind: string; id: string; tail: number; follow: boolean };
-
-/** Streams a task's or service's log until it ends or `signal` aborts. @throws {ClusterError} on an error response. */
-export async function openLog(
-  api: ClusterApi,
-  { kind, id, tail, follow }: LogQuery,
-  signal: AbortSignal,
-): Promise<AsyncGenerator<LogLine[]>> {
-  const query = `stdout=1&stderr=1&timestamps=1&details=1&tail=${tail}&follow=${follow ? 1 : 0}`;
-  const response = await api.call(`/${kind}/${encodeURIComponent(id)}/logs?${query}`, { signal });
-  if (!response.ok || !response.body) {
-    throw new ClusterError("docker", messageOf(await textOf(response)) || "No log is available");
-  }
-  return logLines(response.body);
-}
 
 /**
  * Parses a log that was requested with timestamps and details. Output of containers without a TTY is multiplexed in
@@ -76,13 +62,16 @@ function nextChunk(buffered: Buffer): { bytes: Buffer; end: number; isError: boo
 function parseLine(line: string, isError: boolean): LogLine {
   const match = /^(\d{4}-\d\d-\d\dT[\d:.]+Z) (?:(com\.docker\.swarm\S*) )?/.exec(line);
   const task = match?.[2]?.split(",").find((pair) => pair.startsWith(TASK_KEY)) ?? "";
-  return {
-    at: match?.[1] ?? "",
-    task: task.slice(TASK_KEY.length),
-    isError,
-    text: plainLine(line.slice(match?.[0].length ?? 0).replaceAll(ESCAPES, "")).slice(
-      0,
-      LINE_LENGTH_MAX,
-    ),
-  };
+  const text = plainLine(line.slice(match?.[0].length ?? 0).replaceAll(ESCAPES, "")).slice(
+    0,
+    LINE_LENGTH_MAX,
+  );
+  const at = match?.[1] ?? new Date().toISOString().replace("Z", "000000Z");
+  const warning = match ? text : text.replace(FINAL_ERROR, "");
+  // A warning has a task's ID but the manager's time. As a line of that task, it would move the point of resumption.
+  if (warning.startsWith(INCOMPLETE)) {
+    const reasons = warning.slice(INCOMPLETE.length);
+    return { at, task: "", isError: true, text: `Some lines are missing: ${reasons}` };
+  }
+  return { at, task: task.slice(TASK_KEY.length), isError, text };
 }

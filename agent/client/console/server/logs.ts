@@ -1,29 +1,49 @@
-/** The server's part of the log viewer. */
-import type { Context, Hono } from "hono";
+/** The server's part of the log viewer. Logs use WebSockets for the same reason as updates.ts. */
+import type { Hono } from "hono";
+import { upgradeWebSocket } from "hono/bun";
+import type { WSEvents } from "hono/ws";
+import { z } from "zod";
 import type { ClusterApi } from "../../api-client.ts";
-import { openLog } from "./log-lines.ts";
+import { LOG_LINES_MAX } from "../logs/buffer.ts";
+import type { LogQuery } from "../messages/logs.ts";
+import { nameField, parseBody } from "./area.ts";
+import { streamLog } from "./log-stream.ts";
 
-const TAIL_MAX = 5_000;
+/** Reading from the cluster pauses while this many bytes are waiting to be sent to the browser. */
+const WAITING_BYTES_MAX = 1024 * 1024;
+const DRAIN_POLL_MS = 20;
+
+const querySchema = z.object({
+  kind: z.enum(["services", "tasks"]),
+  id: nameField,
+  tail: z.coerce.number().int().min(0).max(LOG_LINES_MAX),
+  follow: z.stringbool().default(false),
+  since: z.coerce.number().int().default(0),
+});
 
 export function logRoutes(pages: Hono, api: ClusterApi): void {
-  pages.get("/logs/:kind{services|tasks}/:id", (c) => sendLog(c, api));
+  pages.get(
+    "/log",
+    upgradeWebSocket((c) => logEvents(api, parseBody(querySchema, c.req.query()))),
+  );
 }
 
-/** Streams a log as newline-delimited JSON. Each JSON value is an array of log lines. */
-async function sendLog(c: Context, api: ClusterApi): Promise<Response> {
-  const { kind = "", id = "" } = c.req.param();
-  const tail = Math.min(Number(c.req.query("tail")) || 200, TAIL_MAX);
-  const follow = c.req.query("follow") === "1";
-  const abort = new AbortController();
-  const lines = await openLog(api, { kind, id, tail, follow }, abort.signal);
-  const encoder = new TextEncoder();
-  const body = new ReadableStream<Uint8Array>({
-    pull: async (controller) => {
-      const next = await lines.next().catch(() => undefined);
-      if (next?.value) controller.enqueue(encoder.encode(`${JSON.stringify(next.value)}\n`));
-      else controller.close();
+/** Sends each LogMessage as JSON text. */
+function logEvents(api: ClusterApi, query: LogQuery): WSEvents {
+  let stop: (() => void) | undefined;
+  return {
+    onOpen: (_event, page) => {
+      const socket = page.raw as Bun.ServerWebSocket;
+      stop = streamLog(api, query, async (message) => {
+        socket.send(JSON.stringify(message));
+        if (message.type !== "open" && message.type !== "lines") socket.close(1000);
+        while (
+          socket.readyState === WebSocket.OPEN &&
+          socket.getBufferedAmount() > WAITING_BYTES_MAX
+        )
+          await Bun.sleep(DRAIN_POLL_MS);
+      });
     },
-    cancel: () => abort.abort(),
-  });
-  return c.body(body, 200, { "Content-Type": "application/x-ndjson" });
+    onClose: () => stop?.(),
+  };
 }

@@ -9,6 +9,8 @@ import { createClusterApi } from "../../../../agent/client/api-client.ts";
 import { resolveEndpoint } from "../../../../agent/client/endpoint.ts";
 import { loadAssets } from "../../../../agent/client/console/bundle.ts";
 import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
+import type { LogMessage } from "../../../../agent/client/console/messages/logs.ts";
+import { waitFor } from "../../../../scripts/lab/command.ts";
 import { type Console, startConsole } from "../../../../agent/client/console/serve.ts";
 import { startFakeExec } from "./fake-exec.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "./fake-cluster.ts";
@@ -46,6 +48,22 @@ const post = ({ base, cookie }: Entry, body: unknown, headers: Record<string, st
     body: JSON.stringify(body),
     headers: { cookie, ...headers },
   });
+
+/** Opens a WebSocket as a page does. `next` skips messages until one matches. */
+function listen<T>({ base, cookie }: Entry, path: string) {
+  const headers = { cookie, origin: new URL(base).origin };
+  const socket = new WebSocket(base.replace("http", "ws") + path, { headers });
+  const messages: T[] = [];
+  socket.addEventListener(
+    "message",
+    ({ data }) => void messages.push(JSON.parse(String(data)) as T),
+  );
+  const next = async (matches: (message: T) => boolean): Promise<T> => {
+    await waitFor("a message", () => messages.some(matches));
+    return messages.splice(0, messages.findIndex(matches) + 1).at(-1) as T;
+  };
+  return { next, close: () => socket.close() };
+}
 
 describe("authentication", () => {
   test("a link works once, and a newer link invalidates it", async () => {
@@ -105,21 +123,7 @@ describe("authentication", () => {
 describe("a page", () => {
   test("receives the full state and then changes", async () => {
     const entry = await enter(shown);
-    const answer = await get(entry, "events");
-    const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
-    let text = "";
-    const updates = async (isIt: (update: Update) => boolean): Promise<Update> => {
-      for (;;) {
-        const end = text.indexOf("\n\n");
-        if (end === -1) {
-          text += (await reader?.read())?.value ?? "";
-          continue;
-        }
-        const update = JSON.parse(text.slice("data: ".length, end)) as Update;
-        text = text.slice(end + 2);
-        if (isIt(update)) return update;
-      }
-    };
+    const { next: updates, close } = listen<Update>(entry, "events");
     const first = await updates(({ nodes }) => Object.keys(nodes ?? {}).length > 0);
     expect(Object.keys(first.nodes ?? {})).toHaveLength(30);
     const id = cluster.ports.rows.serviceByName("web")?.id ?? "";
@@ -136,17 +140,16 @@ describe("a page", () => {
     const next = await updates(({ services }) => services?.[id] !== undefined);
     expect(next.nodes).toBeUndefined();
     expect(next.services?.[id]).toMatchObject({ wanted: 9, canUndo: true });
-    await reader?.cancel();
+    close();
   });
 
   test("gets logs as plain text", async () => {
     cluster.log.splice(0, 9, "\u001b[31mred\u001b[0m \u001b]0;title\u0007<b>x</b>", "two");
     const entry = await enter(shown);
-    const answer = await get(entry, "logs/tasks/webtask1?tail=10");
-    const lines = (await answer.text())
-      .trim()
-      .split("\n")
-      .flatMap((line) => JSON.parse(line) as unknown[]);
+    const log = listen<LogMessage>(entry, "log?kind=tasks&id=webtask1&tail=10");
+    const message = await log.next(({ type }) => type === "lines");
+    const lines = message.type === "lines" ? message.lines : [];
+    log.close();
     expect(lines).toEqual([
       {
         at: "2026-12-23T12:00:00.000000000Z",

@@ -5,6 +5,7 @@ export * from "./hooks.ts";
 export * from "./layout.tsx";
 export * from "./location.ts";
 export * from "./session.ts";
+export * from "./socket.ts";
 export * from "./status.tsx";
 export * from "./store.ts";
 export * from "./table.tsx";

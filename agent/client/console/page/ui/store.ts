@@ -1,8 +1,15 @@
 /** The browser's copy of the cluster state, and the event stream that updates it. */
-import { type ClusterCopyState, emptyClusterState, applyUpdate } from "../../cluster-state.ts";
+import {
+  type ClusterCopyState,
+  emptyClusterState,
+  applyUpdate,
+  taskNameOf,
+  unknownHealth,
+} from "../../cluster-state.ts";
 import type { Alert, HealthReport } from "../../../../health/alert.ts";
 import { alertsBySubject } from "../../../../health/status.ts";
 import type { Update } from "../../messages/cluster.ts";
+import { openSocket } from "./socket.ts";
 
 /** The cluster state shown by all pages. `isReady` becomes true when the first update arrives from the server. */
 export const store: ClusterCopyState & {
@@ -16,6 +23,9 @@ export const store: ClusterCopyState & {
 } = { ...emptyClusterState(), isReady: false, generation: 0, toast: "" };
 
 const TOAST_MS = 5_000;
+const RECONNECT_MS = 2_000;
+/** A tab that was hidden marks its state as outdated unless the current state arrives within this time. */
+const REFRESH_MS = 1_000;
 
 let redraw = (): void => undefined;
 let toastTimer: ReturnType<typeof setTimeout> | undefined;
@@ -50,45 +60,41 @@ export function travelTo(atMs: number | undefined): void {
   redraw();
 }
 
-/** Returns a task's name, such as `web.2`. Searches both the current tasks and the services' recently failed tasks. */
+/** Returns a task's name, such as `web.2`. */
 export function taskName(id: string): string {
-  const name = store.tasks.get(id)?.name;
-  if (name !== undefined) return name;
-  for (const { failures } of store.services.values()) {
-    const failed = failures.find(({ taskId }) => taskId === id);
-    if (failed) return failed.name;
-  }
-  return id.slice(0, 8);
+  return taskNameOf(store, id);
 }
 
 /** Subscribes to cluster updates while the page is visible. */
 export function followCluster(onChange: () => void): void {
   redraw = onChange;
-  let source: EventSource | undefined;
+  let close: (() => void) | undefined;
+  let timer: ReturnType<typeof setTimeout> | undefined;
   const open = () => {
-    source?.close();
-    source = undefined;
+    clearTimeout(timer);
+    close?.();
+    close = undefined;
     if (document.hidden) return;
-    source = new EventSource("events");
     let isFirst = true;
-    source.addEventListener("message", ({ data }: MessageEvent<string>) => {
-      const update = JSON.parse(data) as Update;
-      if (isFirst) {
-        store.nodes.clear();
-        store.services.clear();
-        store.tasks.clear();
-      }
-      isFirst = false;
+    const onUpdate = (update: Update) => {
+      clearTimeout(timer);
       if (store.failure !== "" && update.failure === "") store.generation++;
+      // The first update has the full state. If the cluster is unreachable it has none, and the last state stays.
+      if (isFirst && update.cluster) {
+        Object.assign(store, emptyClusterState());
+        isFirst = false;
+      }
       applyUpdate(store, update);
-      store.isReady ||= store.cluster !== undefined || store.failure !== "";
+      store.isReady = true;
       onChange();
-    });
-    source.addEventListener("error", () => {
-      // The browser reconnects automatically, and the server then sends the full state.
-      isFirst = true;
-      store.failure = 'The console\'s server is not responding. Is "shoal ui" still running?';
-      onChange();
+    };
+    const onFailure = (failure: string) =>
+      onUpdate({ failure, health: unknownHealth(store.health, failure) });
+    if (store.isReady && store.failure === "")
+      timer = setTimeout(onFailure, REFRESH_MS, "Waiting for the manager");
+    close = openSocket("events", onUpdate, (reason) => {
+      onFailure(reason);
+      timer = setTimeout(open, RECONNECT_MS);
     });
   };
   document.addEventListener("visibilitychange", open);

@@ -1,75 +1,86 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows, follows and searches the log of a task or a service. */
-import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
-import { reasonOf } from "../../../../../core/errors.ts";
-import type { LogLine } from "../../messages/logs.ts";
-import { taskName } from "../ui/store.ts";
+import { useMemo, useState } from "hono/jsx/dom";
+import type { Status } from "../../../../health/alert.ts";
+import { count } from "../../cluster-state.ts";
+import { LOG_LINES_MAX } from "../../logs/buffer.ts";
+import type { LogStatus } from "../../logs/follower.ts";
+import { localTime } from "../../logs/time.ts";
+import type { LogLine, LogQuery } from "../../messages/logs.ts";
+import {
+  Badge,
+  Button,
+  Checkbox,
+  Empty,
+  Loading,
+  Notice,
+  SelectField,
+  store,
+} from "../ui/index.ts";
+import { LogLines, searchPattern } from "./log-lines.tsx";
+import { type LogSource, useLog } from "./use-log.ts";
 
-const LINES_MAX = 2_000;
-/** Lines that arrive within this interval are rendered together. */
-const SHOW_MS = 100;
+type LogProps = Omit<LogQuery, "since">;
 
-type LogProps = { kind: "services" | "tasks"; id: string; tail: number; follow: boolean };
-
-/** Reads the log until it ends or `signal` aborts. @throws {Error} with the cluster's error message. */
-async function readLog(query: LogProps, signal: AbortSignal, onLines: (lines: LogLine[]) => void) {
-  const { kind, id, tail, follow } = query;
-  const response = await fetch(`logs/${kind}/${id}?tail=${tail}&follow=${follow ? 1 : 0}`, {
-    signal,
-  });
-  if (!response.ok || !response.body) {
-    const { message } = (await response.json()) as { message: string };
-    throw new Error(message);
-  }
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let text = "";
-  for (;;) {
-    const { value, done } = await reader.read();
-    if (done) return;
-    const parts = (text + value).split("\n");
-    text = parts.pop() ?? "";
-    for (const part of parts) onLines(JSON.parse(part) as LogLine[]);
-  }
-}
-
-export function Log({ kind, id, tail, follow }: LogProps) {
-  const [lines, setLines] = useState<LogLine[]>([]);
-  const [problem, setProblem] = useState("");
-  const [search, setSearch] = useState("");
-  const box = useRef<HTMLElement>(null);
-  useLayoutEffect(() => {
-    const abort = new AbortController();
-    let all: LogLine[] = [];
-    let timer: ReturnType<typeof setTimeout> | undefined;
-    const show = () => {
-      timer = undefined;
-      setLines(all);
-    };
-    setLines([]);
-    setProblem("");
-    readLog({ kind, id, tail, follow }, abort.signal, (more) => {
-      all = [...all, ...more].slice(-LINES_MAX);
-      timer ??= setTimeout(show, SHOW_MS);
-    }).catch((error: unknown) => {
-      if (!abort.signal.aborted) setProblem(reasonOf(error));
-    });
-    return () => {
-      clearTimeout(timer);
-      abort.abort();
-    };
-  }, [kind, id, tail, follow]);
-  // Keep scrolling to the end unless the user has scrolled up.
-  useLayoutEffect(() => {
-    const { current } = box;
-    if (!current) return;
-    const isAtEnd = current.scrollHeight - current.scrollTop - current.clientHeight < 200;
-    if (isAtEnd || lines.length <= tail) current.scrollTop = current.scrollHeight;
-  }, [lines]);
-
-  const shown = search === "" ? lines : lines.filter(({ text }) => text.includes(search));
+/** With `follow={false}`, the log is an excerpt: its last `tail` lines, without a toolbar. */
+export function Log(props: LogProps) {
+  const View = props.follow ? Viewer : Excerpt;
   return (
     <section class="log">
-      {follow ? (
+      <View key={`${props.kind}/${props.id}`} {...props} />
+    </section>
+  );
+}
+
+function Excerpt(query: LogProps) {
+  const log = useLog(query);
+  const { status, lines } = log;
+  return (
+    <div class="log-parts excerpt">
+      <Problem log={log} />
+      {lines.length > 0 ? (
+        <LogLines
+          lines={lines}
+          labelOf={query.kind === "services" ? log.labelOf : undefined}
+          isWrapped
+        />
+      ) : status.state === "ended" ? (
+        <p class="quiet">{status.reason || "The log is empty."}</p>
+      ) : status.state === "failed" ? null : (
+        <Loading />
+      )}
+    </div>
+  );
+}
+
+function Viewer({ kind, id, tail: firstTail }: LogProps) {
+  const [tail, setTail] = useState(firstTail);
+  const [search, setSearch] = useState("");
+  const [task, setTask] = useState("");
+  const [isWrapped, setWrapped] = useState(true);
+  /** The lines stay as they are while the user reads further up. */
+  const [paused, setPaused] = useState<readonly LogLine[] | undefined>(undefined);
+  const log = useLog({ kind, id, tail, follow: true });
+  const labelOf = kind === "services" ? log.labelOf : undefined;
+  const lines = paused ?? log.lines;
+  const pattern = useMemo(() => searchPattern(search), [search]);
+  const shown = useMemo(
+    () =>
+      lines.filter(
+        (line) =>
+          (task === "" || line.task === task) && (!pattern || line.text.search(pattern) >= 0),
+      ),
+    [lines, task, pattern],
+  );
+  const tasks = [...new Set([...lines.map((line) => line.task), task])]
+    .filter((one) => one !== "")
+    .map((one) => [one, log.labelOf(one)] as const)
+    .sort(([, a], [, b]) => compare(a, b));
+  const tails = [...new Set([firstTail, 1_000, LOG_LINES_MAX])].sort((a, b) => a - b);
+  const badge = badgeOf(log.status, paused !== undefined);
+  return (
+    <div class="log-parts">
+      <div class="toolbar">
         <input
           type="search"
           placeholder="Search the log"
@@ -77,22 +88,119 @@ export function Log({ kind, id, tail, follow }: LogProps) {
           value={search}
           onInput={(event: Event) => setSearch((event.target as HTMLInputElement).value)}
         />
-      ) : null}
-      <pre ref={box} tabindex={0} aria-label="Log">
-        {shown.map((line, index) => (
-          <div key={index} class={line.isError ? "error" : ""}>
-            {follow ? <time>{line.at.slice(11, 19)} </time> : null}
-            {kind === "services" ? <b>{taskName(line.task)} </b> : null}
-            {line.text}
-          </div>
-        ))}
-        {shown.length === 0 ? (
-          <div class="quiet">
-            {problem || (lines.length > 0 ? "No matching lines" : "No lines yet")}
-          </div>
+        {labelOf ? (
+          <SelectField
+            label="Task"
+            value={task}
+            options={[["", "All tasks"], ...tasks]}
+            onChange={setTask}
+          />
         ) : null}
-      </pre>
-      {problem !== "" && shown.length > 0 ? <p class="problem">{problem}</p> : null}
-    </section>
+        <SelectField
+          label="History"
+          value={String(tail)}
+          options={tails.map((one) => [
+            String(one),
+            `${count(one, "line")}${labelOf ? " per task" : ""}`,
+          ])}
+          onChange={(value) => {
+            setTail(Number(value));
+            setPaused(undefined);
+          }}
+        />
+        <Checkbox
+          label="Follow"
+          isChecked={!paused}
+          onChange={(isOn) => setPaused(isOn ? undefined : log.lines)}
+        />
+        <Checkbox label="Wrap" isChecked={isWrapped} onChange={setWrapped} />
+        <Button
+          label="Download"
+          isDisabled={shown.length === 0}
+          onClick={() => download(store.services.get(id)?.name ?? log.labelOf(id), shown, labelOf)}
+        />
+      </div>
+      <Problem log={log} />
+      <div class="log-window">
+        <LogLines
+          lines={shown}
+          labelOf={labelOf}
+          pattern={pattern}
+          isWrapped={isWrapped}
+          hasTimes
+          isFollowing={!paused}
+          onFollow={(isOn) => setPaused(isOn ? undefined : lines)}
+        />
+        {shown.length > 0 ? null : <NoLines status={log.status} isFiltered={lines.length > 0} />}
+        {paused && paused !== log.lines ? (
+          <Button label="Show new lines" tone="primary" onClick={() => setPaused(undefined)} />
+        ) : null}
+      </div>
+      <div class="log-foot">
+        <Badge {...badge} />
+        <small>
+          {[
+            (shown.length === lines.length ? "" : `${shown.length} of `) +
+              count(lines.length, "line"),
+            ...(log.isTruncated ? ["older lines were dropped"] : []),
+            ...(log.status.state === "ended" ? [log.status.reason] : []),
+          ].join(" · ")}
+        </small>
+        <small>{`Local time (${TIME_ZONE})`}</small>
+      </div>
+    </div>
   );
+}
+
+const TIME_ZONE = new Intl.DateTimeFormat().resolvedOptions().timeZone;
+const { compare } = new Intl.Collator(undefined, { numeric: true });
+
+function badgeOf({ state }: LogStatus, isPaused: boolean): Status {
+  if (state === "ended") return { level: "inactive", label: "Ended" };
+  if (state === "failed") return { level: "critical", label: "Unavailable" };
+  if (state === "connecting") return { level: "progress", label: "Connecting" };
+  if (state === "reconnecting") return { level: "warning", label: "Reconnecting" };
+  if (store.failure !== "") return { level: "unknown", label: "Disconnected" };
+  return isPaused ? { level: "inactive", label: "Paused" } : { level: "healthy", label: "Live" };
+}
+
+function Problem({ log: { status, retry } }: { log: LogSource }) {
+  if (status.state !== "reconnecting" && status.state !== "failed") return null;
+  const isRetrying = status.state === "reconnecting";
+  return (
+    <div role="status">
+      <Notice
+        level="warning"
+        title={isRetrying ? "Reconnecting to the log" : "The log is not available"}
+      >
+        <span>{status.reason}</span>
+        <Button label="Retry now" onClick={retry} />
+      </Notice>
+    </div>
+  );
+}
+
+function NoLines({ status, isFiltered }: { status: LogStatus; isFiltered: boolean }) {
+  if (isFiltered)
+    return <Empty title="No matching lines">Change the search, or load more history.</Empty>;
+  if (status.state === "connecting") return <Loading />;
+  if (status.state !== "live") return <Empty title="No lines" />;
+  return <Empty title="No lines yet">Output on stdout and stderr appears here.</Empty>;
+}
+
+function download(
+  name: string,
+  lines: readonly LogLine[],
+  labelOf: ((task: string) => string) | undefined,
+): void {
+  const texts = lines.map(({ at, task, text }) => {
+    const { date, time, ms, offset } = localTime(at);
+    const label = labelOf && task !== "" ? `${labelOf(task)} ` : "";
+    return `${date}T${time}.${ms}${offset} ${label}${text}\n`;
+  });
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob(texts, { type: "text/plain" }));
+  link.download = `${name}.log`;
+  link.click();
+  URL.revokeObjectURL(link.href);
 }

@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** A shell in a task's container on any node. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
-import { may } from "../ui/parts.tsx";
+import { Button, may } from "../ui/index.ts";
 
 /** The terminal emulator is a separate bundle, which the browser loads when the first shell is opened. */
 const TERMINAL = "./terminal.js";
@@ -10,30 +10,23 @@ export function Shell({ container }: { container: string }) {
   const [isOpen, setOpen] = useState(false);
   const [end, setEnd] = useState("");
   if (!may("steer")) return null;
-  if (!isOpen) {
-    return (
-      <p class="links">
-        <button
-          type="button"
-          onClick={() => {
-            setEnd("");
-            setOpen(true);
-          }}
-        >
-          Open a shell
-        </button>
-        {end === "" ? null : <span class="quiet">{end}</span>}
-      </p>
-    );
-  }
+  const toggle = (reason: string) => {
+    setEnd(reason);
+    setOpen(!isOpen);
+  };
+  const hint = isOpen
+    ? "Leaving this page closes the shell."
+    : "Runs bash, or sh if the image has no bash, in the task's container.";
   return (
-    <Screen
-      container={container}
-      onEnd={(reason) => {
-        setEnd(reason);
-        setOpen(false);
-      }}
-    />
+    <div class="shell">
+      <div class="shell-head">
+        <Button label={isOpen ? "Close the shell" : "Open a shell"} onClick={() => toggle("")} />
+        <span class={end === "" ? "quiet" : ""} role="status">
+          {end || hint}
+        </span>
+      </div>
+      {isOpen ? <Screen container={container} onEnd={toggle} /> : null}
+    </div>
   );
 }
 
