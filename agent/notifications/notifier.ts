@@ -6,7 +6,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Destination } from "../../core/objects/notification.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import type { HealthReport } from "../health/alert.ts";
+import { ALERT_KINDS, type HealthReport } from "../health/alert.ts";
 import { createDamper } from "./damper.ts";
 import { clusterNameOf } from "./message.ts";
 import { createSender, type DeliveryRecord, POLL_MS, type Sender } from "./sender.ts";
@@ -60,7 +60,11 @@ export function createNotifier(deps: NotifierDeps): Notifier {
     group.retain(state.destinations);
     for (const heartbeat of heartbeats) start(group.run(heartbeat, state, HEALTHY));
     if (others.length === 0) return;
-    const { alerts, unknown } = await deps.report();
+    // Without a report, nothing fires or resolves, but Alertmanager still gets its repetitions.
+    const { alerts, unknown } = await deps.report().catch((error: unknown): HealthReport => {
+      logProblem(error);
+      return { alerts: [], unknown: [{ kinds: [...ALERT_KINDS], reason: reasonOf(error) }] };
+    });
     // Such a report comes from stale state. The outage reporter sends this alert.
     if (!isStillLeader() || alerts.some(({ kind }) => kind === "quorum-lost")) return;
     const report = applySilences({ alerts, unknown }, state.silences, deps.nowMs());
