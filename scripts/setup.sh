@@ -60,6 +60,7 @@ if [ "$scope" = tests ]; then
   need docker-registry docker-registry
   need golang-cfssl cfssl
   need prometheus prometheus
+  need prometheus-alertmanager prometheus-alertmanager
   # The reference for the Raft benchmark.
   need etcd-server etcd
   need etcd-client etcdctl
@@ -126,10 +127,14 @@ if [ ${#missing[@]} -gt 0 ]; then
   }
   apt update
   apt install -y --no-install-recommends "${missing[@]}"
-  # The package enables its service, which would open a port on this machine at the next boot.
-  if [[ " ${missing[*]} " == *" openssh-server "* ]] && command -v systemctl >/dev/null 2>&1; then
-    systemctl disable ssh.service ssh.socket >"$log" 2>&1 || echo "setup: cannot disable ssh.service" >&2
-  fi
+  # These packages enable their services, which would open ports on this machine at the next boot.
+  disableUnits() {
+    if [[ " ${missing[*]} " == *" $1 "* ]] && command -v systemctl >/dev/null 2>&1; then
+      systemctl disable "${@:2}" >"$log" 2>&1 || echo "setup: cannot disable $2" >&2
+    fi
+  }
+  disableUnits openssh-server ssh.service ssh.socket
+  disableUnits prometheus-alertmanager prometheus-alertmanager.service
   # Since Debian 13 the CLI is a package of its own.
   if [ "$scope" != build ] && ! command -v docker >/dev/null 2>&1; then
     apt install -y --no-install-recommends docker-cli

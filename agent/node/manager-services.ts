@@ -13,6 +13,7 @@ import type { ManagerRpc } from "../manager/manager-handlers.ts";
 import type { Manager } from "../manager/manager.ts";
 import { startMeshKeys } from "../manager/mesh-keys.ts";
 import { startStateCheck } from "../manager/state-check.ts";
+import { startNotifications } from "../notifications/service.ts";
 import { startOperationRunner } from "../operations/runner.ts";
 import { startSupervisor } from "../rollout/supervisor.ts";
 import { startLockController } from "../sealing/lock.ts";
@@ -74,6 +75,15 @@ export function startManagerServices(
   };
   const methods = managerMethods(life, host, member, { manager, rpc });
   const health = lazyHealthMonitor(life, host, member, { manager, methods });
+  const notifications = startNotifications({
+    nodeId: member.identity.nodeId,
+    manager,
+    vault,
+    health,
+    nowMs: host.clock.nowMs,
+    monotonicMs: () => performance.now(),
+    log: log.child({ component: "notifications" }),
+  });
   const operations = startOperationRunner({
     manager,
     drivers: operationDrivers(life, host, member, { manager, rpc }),
@@ -118,6 +128,7 @@ export function startManagerServices(
         specVersions.seed(view);
       });
       deployments.checkLeadership();
+      notifications.take();
       for (const listener of changeListeners) listener();
     },
     take: (output) => {
@@ -127,6 +138,7 @@ export function startManagerServices(
       clusterEvents.take(output.changes);
       operations.take(output.changes);
       deployments.take(output.changes);
+      notifications.take(output.changes);
       eventLog.recordChanges(output.changes);
       for (const listener of changeListeners) listener(output.changes);
       specVersions.take(output.changes);
@@ -148,6 +160,7 @@ export function startManagerServices(
         operations,
         deployments,
         certificates,
+        notifications,
         level,
         check,
         meshKeys,

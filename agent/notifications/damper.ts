@@ -60,6 +60,7 @@ export function createDamper(): Damper {
       const delayMs = old.resolveAfterMs * (isFlapping ? 2 : 1);
       tracked.resolveAfterMs = Math.min(delayMs, RESOLVE_AFTER_MS_MAX);
     }
+    tracked.kind = alert.kind;
     tracked.absentMs = undefined;
     return tracked;
   };

@@ -6,7 +6,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { Destination } from "../../core/objects/notification.ts";
 import type { StoreAction } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
-import { ALERT_KINDS, type HealthReport } from "../health/alert.ts";
+import { type Alert, ALERT_KINDS, type HealthReport } from "../health/alert.ts";
 import { createDamper } from "./damper.ts";
 import { clusterNameOf } from "./message.ts";
 import { createSender, type DeliveryRecord, POLL_MS, type Sender } from "./sender.ts";
@@ -33,7 +33,7 @@ export type Notifier = {
 
 export function createNotifier(deps: NotifierDeps): Notifier {
   const { manager, log } = deps;
-  let leadership: { term: number; group: SenderGroup } | undefined;
+  let leadership: { term: number; group: SenderGroup; isResumed?: true } | undefined;
   const outage = createOutageReporter(deps);
   let lastProblem: string | undefined;
   const logProblem = (error: unknown) => {
@@ -47,7 +47,8 @@ export function createNotifier(deps: NotifierDeps): Notifier {
     if (!isLeader || leadership?.term !== term) leadership = undefined;
     if (!isLeader) return;
     leadership ??= { term, group: createSenderGroup(deps, (id, record) => save(deps, id, record)) };
-    const { group } = leadership;
+    const current = leadership;
+    const { group } = current;
     const isStillLeader = () => manager.status().isLeader && manager.status().term === term;
     // A linearizable read proves that there is a quorum, and includes the previous leader's last ledgers.
     const state = await manager.read(readState);
@@ -60,8 +61,13 @@ export function createNotifier(deps: NotifierDeps): Notifier {
     group.retain(state.destinations);
     for (const heartbeat of heartbeats) start(group.run(heartbeat, state, HEALTHY));
     if (others.length === 0) return;
+    const monitor = await deps.health();
+    // The ledgers hold values that came from the health model, although core cannot name their types.
+    if (!current.isResumed)
+      monitor.resume(group.firing(others) as Pick<Alert, "id" | "kind" | "severity" | "subject">[]);
+    current.isResumed = true;
     // Without a report, nothing fires or resolves, but Alertmanager still gets its repetitions.
-    const { alerts, unknown } = await deps.report().catch((error: unknown): HealthReport => {
+    const { alerts, unknown } = await monitor.report().catch((error: unknown): HealthReport => {
       logProblem(error);
       return { alerts: [], unknown: [{ kinds: [...ALERT_KINDS], reason: reasonOf(error) }] };
     });
@@ -164,7 +170,8 @@ function createOutageReporter(deps: NotifierDeps) {
       current = undefined;
       return;
     }
-    const { alerts } = manager.leaderLost() && stored.length > 0 ? await deps.report() : HEALTHY;
+    const { alerts } =
+      manager.leaderLost() && stored.length > 0 ? await (await deps.health()).report() : HEALTHY;
     const lost = { alerts: alerts.filter(({ kind }) => kind === "quorum-lost"), unknown: [] };
     const report = applySilences(lost, state.silences, deps.nowMs());
     group.observe(report, destinations);

@@ -1,7 +1,7 @@
 /** Loads and runs the notifier on a manager while the cluster has destinations or silences. */
 import type { Change } from "../../core/store/action.ts";
 import { crash } from "../../core/threads/crash.ts";
-import type { HealthReport } from "../health/alert.ts";
+import type { HealthMonitor } from "../health/monitor.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "../manager/manager.ts";
 import type { Vault } from "../sealing/vault.ts";
@@ -13,7 +13,7 @@ export type NotifierDeps = {
     "status" | "read" | "readLocal" | "propose" | "leaderLost" | "withdrawalReason"
   >;
   vault: Pick<Vault, "open">;
-  report(): Promise<HealthReport>;
+  health(): Promise<Pick<HealthMonitor, "report" | "resume">>;
   nowMs(): number;
   monotonicMs(): number;
   requestTimeoutMs?: number;

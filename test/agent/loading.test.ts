@@ -30,6 +30,7 @@ test("an agent starts without loading manager-only and on-demand modules", async
     "agent/doctor/doctor.ts",
     "agent/certificates/duties.ts",
     "agent/certificates/node-sync.ts",
+    "agent/notifications/notifier.ts",
     "agent/images/site-images.ts",
     "agent/manager/manager.ts",
     "agent/node/backup/backup.ts",

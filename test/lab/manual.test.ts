@@ -41,6 +41,7 @@ const NOT_RUN = new Map([
   ["shoal deploy --canary 1", "needs two versions of a stack: test/lab/canary.test.ts"],
   ["shoal ingress enable", "needs an image and a CA: test/lab/ingress.test.ts"],
   ["shoal ingress cert", "needs a CA: test/lab/certificates.test.ts"],
+  ["shoal alerts destination add", "needs receivers: test/lab/notifications.test.ts"],
   ["shoal import", "needs Docker Swarm: test/lab/import.test.ts"],
   ["shoal node retire", "would remove a host: test/lab/maintenance-etcd.test.ts"],
   ["shoal rebalance", "needs unbalanced services: test/lab/maintenance-rebalance.test.ts"],

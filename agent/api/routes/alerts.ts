@@ -35,11 +35,22 @@ export const ALERT_ROUTES = [
         throw new ClusterError("invalid-argument", `invalid wait "${wait}": use true or false`);
       const monitor = await deps.health();
       const stacks = currentCaller()?.stacks;
-      const report = await monitor.report({ stacks, shouldWait: wait === "true" });
+      const report = await withSilences(
+        deps,
+        await monitor.report({ stacks, shouldWait: wait === "true" }),
+      );
       return c.json(stacks ? await redactReport(monitor, report) : report);
     },
   }),
 ];
+
+/** Uses the local state, which the report has just brought up to date, so that this also works without a leader. */
+async function withSilences(deps: ApiContext["deps"], report: HealthReport): Promise<HealthReport> {
+  if (report.alerts.length === 0) return report;
+  const silences = deps.logs.readLocal((view) => view.silences());
+  const { applySilences } = await import("../../notifications/silences.ts");
+  return applySilences(report, silences, deps.nowMs());
+}
 
 /** Hides the names of other stacks' services, which a scheduler message or a dependency may mention. */
 async function redactReport(monitor: HealthMonitor, report: HealthReport): Promise<HealthReport> {

@@ -50,6 +50,8 @@ export async function createSilence(context: ApiContext, body: string): Promise<
   if (given.node !== undefined && (given.service ?? given.stack) !== undefined)
     throw invalid("A silence for a node cannot also name a service or stack: no alert has both");
   if (given.stack !== undefined) requireStackInScope(given.stack);
+  if (given.alertId !== undefined)
+    Object.assign(given, await stackOfAlert(context, given.alertId, given.stack));
   const match = await deps.read((view) => {
     requireLevel(view, NOTIFICATIONS_LEVEL, "silences");
     const resolved = withScope(resolveMatch(view, given));
@@ -81,6 +83,34 @@ export async function removeSilence(context: ApiContext, id: string): Promise<Si
 
 function activeSilences(view: ClusterView, nowMs: number): Silence[] {
   return view.silences().filter(({ endsAtMs }) => endsAtMs > nowMs);
+}
+
+/** Returns the stack of a firing alert, so that the stack's users can see the silence. */
+async function stackOfAlert(
+  { deps }: ApiContext,
+  id: string,
+  givenStack: string | undefined,
+): Promise<Pick<SilenceMatch, "stack">> {
+  const caller = currentCaller();
+  const { alerts } = await (await deps.health()).report({
+    stacks: caller?.stacks,
+    shouldWait: true,
+  });
+  const alert = alerts.flatMap((root) => [root, ...root.consequences]).find((one) => one.id === id);
+  if (!alert)
+    throw new ClusterError(
+      "not-found",
+      `No firing alert has the ID ${id}: see "shoal alerts --json"`,
+    );
+  const { stack } = alert.subject;
+  if (caller?.stacks && stack === undefined)
+    throw new ClusterError(
+      "forbidden",
+      scopeDeniedMessage(caller, `alert ${id} is not in your stacks`),
+    );
+  if (givenStack !== undefined && givenStack !== stack)
+    throw invalid(`Alert ${id} is not in stack ${givenStack}`);
+  return stack === undefined ? {} : { stack };
 }
 
 /** Looks up the named objects, so that a typing error does not create a silence that matches nothing. */

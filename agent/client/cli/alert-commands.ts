@@ -2,6 +2,7 @@
 import type { Command } from "commander";
 import type { AlertFlags } from "./alerts.ts";
 import { runWithClient, withEndpoint } from "./endpoint-options.ts";
+import { addNotificationCommands } from "./notification-commands.ts";
 
 export function addAlertCommands(program: Command): void {
   const alerts = program
@@ -20,4 +21,5 @@ export function addAlertCommands(program: Command): void {
         await printAlerts(api, flags);
       }),
     );
+  addNotificationCommands(alerts);
 }

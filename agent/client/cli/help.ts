@@ -14,6 +14,7 @@ import cluster from "../../manual/cluster.md" with { type: "text" };
 import deploy from "../../manual/deploy.md" with { type: "text" };
 import ingress from "../../manual/ingress.md" with { type: "text" };
 import ingressProxy from "../../manual/ingress-proxy.md" with { type: "text" };
+import notifications from "../../manual/notifications.md" with { type: "text" };
 import certificates from "../../manual/certificates.md" with { type: "text" };
 import cli from "../../manual/cli.md" with { type: "text" };
 import compose from "../../manual/compose.md" with { type: "text" };
@@ -62,6 +63,7 @@ export const PAGES: Record<Topic, string> = {
   ingress,
   "ingress-proxy": ingressProxy,
   certificates,
+  notifications,
   images,
   stateful,
   volumes,

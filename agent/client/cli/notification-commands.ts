@@ -105,7 +105,7 @@ function addDestinationCommands(alerts: Command): void {
 function addSilenceCommands(alerts: Command): void {
   withEndpoint(alerts.command("silence"))
     .description("Suppress the notifications of the alerts that match all given conditions")
-    .argument("[alert-id]", "ID of an alert, as shoal alerts shows it")
+    .argument("[alert-id]", "ID of an alert, as shoal alerts --json shows it")
     .addOption(new Option("--kind <kind>", "Kind of alert").choices(ALERT_KINDS))
     .option("--node <node>", "Alerts of this node, and their consequences")
     .option("--service <service>", "Alerts of this service")

@@ -35,7 +35,8 @@ function vaultWith(keys: DataKey[]) {
 }
 
 describe("users' text stays text", () => {
-  const text = '<!channel> @everyone [a](http://b) &amp; "q" =?UTF-8?B?eA==?=\r\nX-Click: y\u001b[2J\ud800';
+  const text =
+    '<!channel> @everyone [a](http://b) &amp; "q" =?UTF-8?B?eA==?=\r\nX-Click: y\u001b[2J\ud800';
   const alert = unavailable("shop_web", { title: text, reason: text });
 
   test("for Slack", async () => {
@@ -54,7 +55,10 @@ describe("users' text stays text", () => {
     const consequences = Array(50).fill(unavailable("shop_db", { title: "€".repeat(500) }));
     await h.pass(30, [{ ...alert, consequences }]);
     const body = lastBody<{ title: string; message: string }>(ntfy);
-    expect([ntfy.requests[0]?.path, ntfy.requests[0]?.headers.get("x-click")]).toEqual(["/base/?auth=x", null]);
+    expect([ntfy.requests[0]?.path, ntfy.requests[0]?.headers.get("x-click")]).toEqual([
+      "/base/?auth=x",
+      null,
+    ]);
     expect(body).toMatchObject({ topic: "ops", priority: 4 });
     expect(body.title).not.toMatch(/\p{Cc}|\p{Cs}|=\?/u);
     expect(Buffer.byteLength(body.message)).toBeWithin(2_000, 4_096);
@@ -73,7 +77,13 @@ test("Alertmanager gets the same labels until the alert ends, and repetitions be
     return [...endOf].filter(([, endMs]) => endMs > h.deps.nowMs()).map(([key]) => JSON.parse(key));
   };
   const web = unavailable("shop_web");
-  const labels = { alertname: web.kind, alert_id: web.id, cluster_id: CLUSTER_ID, service: "shop_web", stack: "shop" };
+  const labels = {
+    alertname: web.kind,
+    alert_id: web.id,
+    cluster_id: CLUSTER_ID,
+    service: "shop_web",
+    stack: "shop",
+  };
   const both = ["warning", "critical"].map((severity) => ({ ...labels, severity }));
   expect(await passAndListActive(900, [web])).toEqual(both.slice(0, 1));
   const changed = { ...web, severity: "critical", subject: { ...web.subject, name: "x" } } as const;
@@ -114,14 +124,17 @@ describe("requests", () => {
       await Bun.sleep(1);
       stream.enqueue(new Uint8Array(65_536));
     };
-    receiver.respond = () => new Response(new ReadableStream({ pull, cancel: () => closed.resolve() }));
+    receiver.respond = () =>
+      new Response(new ReadableStream({ pull, cancel: () => closed.resolve() }));
     expect((await sendTest("hook")).isDelivered).toBe(true);
     await closed.promise;
 
     receiver.respond = () => new Promise(() => {});
     const destination = findDestination(h.lab.ports.rows, "hook");
     const message = testMessage("", { id: "", name: "" }, 0);
-    expect(await deliver({ ...h.deps, requestTimeoutMs: 100 }, destination, message)).toBe("No response within 0.1 s");
+    expect(await deliver({ ...h.deps, requestTimeoutMs: 100 }, destination, message)).toBe(
+      "No response within 0.1 s",
+    );
     receiver.stop();
     expect((await sendTest("hook")).error).toStartWith("Cannot connect to the receiver");
   });
@@ -130,7 +143,13 @@ describe("requests", () => {
     const nowMs = Date.now();
     const [ca, other] = [await createRootCa({ nowMs }), await createRootCa({ nowMs })];
     const serve = async (name: string) => {
-      const issued = await issueApiCertificate({ ca, kind: "server", names: [name], lifetimeMs: 3_600_000, nowMs });
+      const issued = await issueApiCertificate({
+        ca,
+        kind: "server",
+        names: [name],
+        lifetimeMs: 3_600_000,
+        nowMs,
+      });
       return h.receiver({ cert: issued.certificatePem, key: issued.keyPem }).url;
     };
     const errorOf = async (url: string, pem?: string) => {
@@ -141,7 +160,9 @@ describe("requests", () => {
     expect(await errorOf(url, ca.certificatePem)).toBeUndefined();
     expect(await errorOf(url)).toContain("not trusted");
     expect(await errorOf(url, other.certificatePem)).toContain("not trusted");
-    expect(await errorOf(await serve("other.test"), ca.certificatePem)).toContain("another hostname");
+    expect(await errorOf(await serve("other.test"), ca.certificatePem)).toContain(
+      "another hostname",
+    );
   });
 });
 
@@ -158,12 +179,20 @@ describe("the URL and credentials", () => {
     expect(seen).not.toMatch(/s3cret|127\.0\.0\.1/);
 
     const sealedEndpoint = () => findDestination(ports.rows, "hook").sealedEndpoint;
-    const newKey = { id: "new", createdAtMs: ports.nowMs(), key: Buffer.alloc(32, 1).toString("base64") };
+    const newKey = {
+      id: "new",
+      createdAtMs: ports.nowMs(),
+      key: Buffer.alloc(32, 1).toString("base64"),
+    };
     const vault = vaultWith([...ports.vault.keys(), newKey]);
     await ports.propose(planReseal(ports.rows, vault, () => {}));
     expect(sealedEndpoint()).toStartWith("new.");
     const destination = findDestination(ports.rows, "hook");
-    await deliver({ vault: vaultWith([newKey]) }, destination, testMessage("", { id: "", name: "" }, 0));
+    await deliver(
+      { vault: vaultWith([newKey]) },
+      destination,
+      testMessage("", { id: "", name: "" }, 0),
+    );
     expect(receiver.requests.at(-1)?.text).toContain("[TEST]");
     expect(receiver.requests.at(-1)?.headers.get("authorization")).toBe("Bearer s3cret");
   });
@@ -202,10 +231,14 @@ test("destinations and silences need feature level 3, and destinations are limit
   for (let index = 0; index < DESTINATIONS_MAX; index += 1) await h.put(`d${index}`, request);
   await h.put("d0", { ...request, type: "slack" });
   await expect(h.put("more", request)).rejects.toThrow("limit of 20");
-  await h.lab.ports.propose([{ type: "update", table: "cluster", id: CLUSTER_ID, set: { level: 2 } }]);
+  await h.lab.ports.propose([
+    { type: "update", table: "cluster", id: CLUSTER_ID, set: { level: 2 } },
+  ]);
   await expect(h.put("d0", request)).rejects.toThrow("feature level 3");
   const silence = { kind: "node-down", durationSeconds: 1 };
-  expect((await h.lab.call("POST", "/shoal/v1/silences", silence)).text).toContain("feature level 3");
+  expect((await h.lab.call("POST", "/shoal/v1/silences", silence)).text).toContain(
+    "feature level 3",
+  );
 });
 
 test("the event log has the users' changes, and no deliveries", async () => {
@@ -216,11 +249,15 @@ test("the event log has the users' changes, and no deliveries", async () => {
     const by = ports.proposers.at(-1);
     for (const change of changes) {
       const entry = build(by === undefined ? change : { ...change, by });
-      if (entry) lines.push(`${entry.type} ${entry.name}: ${entry.text.replace(/20\S+Z/, "T")} (${entry.by})`);
+      if (entry)
+        lines.push(
+          `${entry.type} ${entry.name}: ${entry.text.replace(/20\S+Z/, "T")} (${entry.by})`,
+        );
     }
   });
   const asAlice = { "shoal-caller": encodeURIComponent('{"name":"alice","access":"all"}') };
-  const call = (method: string, path: string, body?: object) => h.lab.call(method, path, body, asAlice);
+  const call = (method: string, path: string, body?: object) =>
+    h.lab.call(method, path, body, asAlice);
   const request = { type: "webhook", url: h.receiver().url };
   await call("PUT", `${PATH}/hook`, request);
   await call("PUT", `${PATH}/hook`, { ...request, minSeverity: "critical" });

@@ -57,7 +57,9 @@ export function startReceiver(tls?: { cert: string; key: string }) {
     payloads,
     /** Describes each webhook message as its status and the names of its subjects. */
     lines: () =>
-      payloads().map(({ status, alerts }) => `${status} ${alerts.map(({ subject }) => subject.name).join(",")}`),
+      payloads().map(
+        ({ status, alerts }) => `${status} ${alerts.map(({ subject }) => subject.name).join(",")}`,
+      ),
     respond: (): Response | Promise<Response> => new Response("ok"),
     stop: () => void server.stop(true),
   };
@@ -73,6 +75,7 @@ export function createHarness() {
   ports.nowMs = () => nowMs;
   const state = {
     report: { alerts: [], unknown: [] } as HealthReport | Error,
+    resumed: [] as string[][],
     hasQuorum: true,
     canWrite: true,
   };
@@ -95,10 +98,13 @@ export function createHarness() {
       withdrawalReason: () => undefined,
     },
     vault: ports.vault,
-    report: async () => {
-      if (state.report instanceof Error) throw state.report;
-      return state.report;
-    },
+    health: async () => ({
+      report: async () => {
+        if (state.report instanceof Error) throw state.report;
+        return state.report;
+      },
+      resume: (alerts) => void state.resumed.push([...alerts].map(({ id }) => id)),
+    }),
     nowMs: () => nowMs,
     monotonicMs: () => nowMs,
     log: pino({}, { write: (line) => void logLines.push(line) }),

@@ -57,11 +57,18 @@ describe("one notification per root cause", () => {
     const critical = unavailable("shop_web", { severity: "critical" });
     for (const alert of [web, critical, web, critical]) await h.pass(60, [alert]);
     await h.pass(60, []);
-    expect(hook.payloads().map(({ summary }) => summary.split(" ")[0])).toEqual(["[WARNING]", "[CRITICAL]", "[RESOLVED]"]);
+    expect(hook.payloads().map(({ summary }) => summary.split(" ")[0])).toEqual([
+      "[WARNING]",
+      "[CRITICAL]",
+      "[RESOLVED]",
+    ]);
   });
 
   test.each([
-    ["of the subject", { alerts: [], unknown: [{ kinds: [h2.kind], subject: h2.subject, reason: "" }] }],
+    [
+      "of the subject",
+      { alerts: [], unknown: [{ kinds: [h2.kind], subject: h2.subject, reason: "" }] },
+    ],
     ["of the kind", { alerts: [], unknown: [{ kinds: [h2.kind], reason: "" }] }],
     ["that throws", new Error("no report")],
   ])("an unknown check %s neither fires nor resolves", async (_name, report) => {
@@ -74,7 +81,10 @@ describe("one notification per root cause", () => {
       await h.pass(600);
     }
     expect(hook.lines()).toEqual(["firing h2"]);
-    h.state.report = { alerts: [], unknown: [{ kinds: [h2.kind], subject: nodeDown("h3").subject, reason: "" }] };
+    h.state.report = {
+      alerts: [],
+      unknown: [{ kinds: [h2.kind], subject: nodeDown("h3").subject, reason: "" }],
+    };
     await h.pass(60);
     expect(hook.lines()).toEqual(["firing h2", "resolved h2"]);
   });
@@ -106,9 +116,15 @@ describe("damping", () => {
 
   test("100 nodes that fail at once are one message", async () => {
     const hook = await h.add("hook");
-    await h.pass(120, Array.from({ length: 100 }, (_, index) => nodeDown(`h${index}`, web)));
+    await h.pass(
+      120,
+      Array.from({ length: 100 }, (_, index) => nodeDown(`h${index}`, web)),
+    );
     await h.pass(120, []);
-    expect(hook.payloads().map(({ summary }) => summary)).toEqual(["[CRITICAL] 100 alerts", "[RESOLVED] 100 alerts"]);
+    expect(hook.payloads().map(({ summary }) => summary)).toEqual([
+      "[CRITICAL] 100 alerts",
+      "[RESOLVED] 100 alerts",
+    ]);
   });
 
   test("messages and stored state are bounded, and alerts beyond the bound follow later", async () => {
@@ -144,6 +160,7 @@ describe("a new leader", () => {
     h.changeLeader();
     await h.pass(120);
     expect(hook.lines()).toEqual(["firing h2", "resolved h2"]);
+    expect(h.state.resumed).toEqual([[], [h2.id], [h2.id], []]);
   });
 
   test("repeats a delivery that was not recorded, with the same ID", async () => {
@@ -173,7 +190,9 @@ describe("a failing receiver", () => {
     await h.pass(1_200, [h2]);
     expect(hook.requests.length).toBeWithin(10, 17);
     expect(new Set(hook.payloads().map(({ id }) => id)).size).toBe(1);
-    expect(await h.list()).toMatchObject([{ state: "failing", lastError: { message: "HTTP status 503" } }]);
+    expect(await h.list()).toMatchObject([
+      { state: "failing", lastError: { message: "HTTP status 503" } },
+    ]);
     expect(h.logLines).toHaveLength(1);
     hook.respond = () => new Response(null, { status: 204 });
     hook.requests.length = 0;
@@ -201,7 +220,11 @@ describe("destinations", () => {
   test("filter by severity and stack, and a stack's destination learns of the cause", async () => {
     const critical = await h.add("critical", { minSeverity: "critical" });
     const shop = await h.add("shop", { stacks: ["shop"] });
-    await h.pass(60, [nodeDown("h1"), nodeDown("h2", web, unavailable("bank_db")), unavailable("bank_web")]);
+    await h.pass(60, [
+      nodeDown("h1"),
+      nodeDown("h2", web, unavailable("bank_db")),
+      unavailable("bank_web"),
+    ]);
     await h.pass(60, []);
     expect(critical.lines()).toEqual(["firing h1,h2", "resolved h1,h2"]);
     expect(shop.lines()).toEqual(["firing h2", "resolved h2"]);
@@ -236,7 +259,10 @@ describe("destinations", () => {
 
 describe("silences", () => {
   const silence = async (match: object, durationSeconds = 300) => {
-    const { status, text } = await h.lab.call("POST", "/shoal/v1/silences", { ...match, durationSeconds });
+    const { status, text } = await h.lab.call("POST", "/shoal/v1/silences", {
+      ...match,
+      durationSeconds,
+    });
     if (status !== 200) throw new Error(text);
   };
   beforeEach(() => h.lab.createService({ Name: "shop_web", Labels: { [STACK_LABEL]: "shop" } }));
