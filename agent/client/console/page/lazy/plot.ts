@@ -64,7 +64,7 @@ export function createPlot(element: HTMLElement, options: PlotOptions): Plot {
           size: 72,
           space: 28,
           incrs: UNITS[unit].steps,
-          values: (_, ticks) => ticks.map(UNITS[unit].text),
+          values: (_, ticks) => ticks.map((value) => UNITS[unit].text(value).replace(".0 ", " ")),
         },
       ],
       series: [{}, ...swatches.map((swatch) => lineOf(swatch, swatches.length === 1))],

@@ -84,8 +84,8 @@ function SinceField({ onChange }: { onChange: (since: string) => void }) {
   return (
     <Field label="Since">
       <input
-        size={26}
-        placeholder="24h, 14:05 or 2026-01-31 14:05"
+        size={22}
+        placeholder="24h, 14:05 or 2026-01-31"
         onBlur={apply}
         onKeyDown={(event: KeyboardEvent) => {
           if (event.key === "Enter") apply(event);

@@ -81,7 +81,7 @@ export function ManagersPage() {
         <Table
           label="managers"
           rows={managers}
-          columns={COLUMNS}
+          columns={COLUMNS.filter(({ value }) => managers.some((each) => value?.(each) !== undefined))}
           id={({ nodeId }) => nodeId}
           sortBy="Name"
         />
@@ -146,6 +146,7 @@ function expiryColumn(
   };
 }
 
+/** A column is shown only if some manager has a value for it. */
 const COLUMNS: Column<Manager>[] = [
   { title: "Name", value: nameOf, cell: nodeLink },
   {
@@ -165,7 +166,7 @@ const COLUMNS: Column<Manager>[] = [
     value: ({ status }) => status?.disk?.freeBytes,
     cell: ({ status }) => (status?.disk ? sizeText(status.disk.freeBytes) : null),
   },
-  expiryColumn("Certificate expires", "certificateEndMs"),
-  expiryColumn("API certificate expires", "apiCertificateEndMs"),
-  { title: "Problem", type: "text", cell: ({ status, problem }) => status?.error ?? problem },
+  expiryColumn("Certificate expiry", "certificateEndMs"),
+  expiryColumn("API certificate expiry", "apiCertificateEndMs"),
+  { title: "Problem", type: "text", value: ({ status, problem }) => status?.error ?? problem },
 ];

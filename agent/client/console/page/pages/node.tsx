@@ -6,7 +6,6 @@ import { nodeStatus } from "../../../../health/status.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";
-import { percentText } from "../../usage.ts";
 import {
   Card,
   Columns,
@@ -80,14 +79,14 @@ function Overview({ node, tasks }: NodeProps) {
       <Card title="Details">
         <Facts
           facts={[
-            ["Role", roleText(node)],
+            ["Role", roleText(node).replace("Leader", "Manager (leader)")],
             ["Availability", AVAILABILITIES[node.availability]],
             ["Tasks", <a href={href("node", id, "tasks")}>{count(tasks.length, "task")}</a>],
             ["Address", node.addr || "Unknown"],
             ["Docker Engine", node.engine || "Unknown"],
             ["Platform", platform || undefined],
             ["Joined", joinedAtMs === undefined ? undefined : <Time atMs={joinedAtMs} />],
-            ["ID", <code>{id}</code>],
+            ["ID", <code title={id}>{id.slice(0, 12)}</code>],
           ]}
         />
       </Card>
@@ -136,7 +135,7 @@ function resourcesOf(node: OverviewNode, host: HostUsage | undefined): Resource[
 
 function meterOf({ total, text }: Resource, amount: number | undefined) {
   if (amount === undefined || !total) return <Meter share={undefined} text="" />;
-  return <Meter share={amount / total} text={`${text(amount)} (${percentText(amount / total)})`} />;
+  return <Meter share={amount / total} text={text(amount)} />;
 }
 
 function Capacity({ node }: { node: OverviewNode }) {

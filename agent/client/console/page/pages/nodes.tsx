@@ -33,7 +33,7 @@ export const AVAILABILITIES = { active: "Active", pause: "Pause", drain: "Drain"
 export function roleText({ id, role }: OverviewNode): string {
   if (role === "worker") return "Worker";
   const isLeader = store.cluster?.managers.some((each) => each.nodeId === id && each.isLeader);
-  return isLeader ? "Manager (leader)" : "Manager";
+  return isLeader ? "Leader" : "Manager";
 }
 
 export function labelTexts(labels: Record<string, string>): string[] {
@@ -102,7 +102,7 @@ export function NodesPage() {
           <Table
             label="nodes"
             rows={group?.rows ?? rows}
-            columns={nodeColumns(response === undefined && problem === "")}
+            columns={nodeColumns({ isLoading: !response && problem === "", hasLabels: labels.length > 0 })}
             id={({ node }) => node.id}
             search={searchText}
             sortBy="Name"
@@ -122,7 +122,7 @@ function groupsOf(rows: readonly Row[], label: string): Group[] {
 
 function searchText({ node, status }: Row): string {
   const { id, name, availability, addr, engine, labels } = node;
-  const fields = [id, name, status.label, roleText(node), availability, addr, engine];
+  const fields = [id, name, status.label, node.role, roleText(node), availability, addr, engine];
   return [...fields, ...labelTexts(labels)].join(" ");
 }
 
@@ -150,7 +150,7 @@ function usageColumns<T>(rowsOf: (item: T) => readonly Row[], isLoading = false)
   });
 }
 
-function nodeColumns(isLoading: boolean): Column<Row>[] {
+function nodeColumns({ isLoading, hasLabels }: Record<"isLoading" | "hasLabels", boolean>): Column<Row>[] {
   return [
     {
       title: "Name",
@@ -169,10 +169,11 @@ function nodeColumns(isLoading: boolean): Column<Row>[] {
       isMinor: true,
     },
     { title: "Address", value: ({ node }) => node.addr, isMinor: true },
-    { title: "Engine", value: ({ node }) => node.engine, isMinor: true },
+    // The suffix of a distribution's build, such as +dfsg1, is on the node's page.
+    { title: "Engine", value: ({ node }) => node.engine.split("+")[0], isMinor: true },
     { title: "Tasks", type: "number", value: ({ taskCount }) => taskCount },
     ...usageColumns<Row>((row) => [row], isLoading),
-    { title: "Labels", type: "text", cell: labelsCell, isMinor: true },
+    ...(hasLabels ? [{ title: "Labels", type: "text" as const, cell: labelsCell, isMinor: true }] : []),
   ];
 }
 
