@@ -306,7 +306,12 @@ function sinceText({ was, is }: HistoricalObject): string {
   return changes.length === 0 ? "" : `now ${changes.join(", ")}`;
 }
 
-function statusThen({ was }: HistoricalObject): Status {
-  const { state = "unknown", availability = "active" } = was;
-  return nodeStatus({ state, availability } as OverviewNode);
+function statusThen({ id, name, was }: HistoricalObject): Status {
+  const { state = "unknown", availability = "active", role = "worker" } = was;
+  const recorded = { state, availability, role } as Pick<
+    OverviewNode,
+    "state" | "availability" | "role"
+  >;
+  const unrecorded = { message: "", addr: "", engine: "", cpus: 0, memoryBytes: 0, labels: {} };
+  return nodeStatus({ id, name, ...recorded, ...unrecorded });
 }

@@ -21,6 +21,7 @@ import {
   Time,
   useEvery,
 } from "../ui/index.ts";
+import { AlertList } from "../widgets/alerts.tsx";
 
 const PERIOD_MS = 10_000;
 /** The API certificate is not renewed automatically, so the page warns this long before it expires. */
@@ -50,12 +51,17 @@ export function ManagersPage() {
   const leader = voters.find(({ isLeader }) => isLeader);
   const tolerated = toleratedFailures(voters);
   const reachable = voters.filter(({ isReachable }) => isReachable).length;
+  const alerts = store.health?.alerts.filter(({ subject }) => subject.type === "cluster") ?? [];
   const backupMs = response?.backedUpAtMs;
   const noBackup = response ? "None recorded" : "Unknown";
   const versions = new Set(managers.flatMap(({ status }) => status?.version ?? []));
   return (
     <Page title="Managers" description="The managers replicate the cluster's state with Raft.">
-      <QuorumNotice voters={voters} />
+      {alerts.length > 0 ? (
+        <AlertList alerts={alerts} expanded={0} />
+      ) : (
+        <QuorumNotice voters={voters} />
+      )}
       {problem === "" ? null : (
         <Notice level="warning" title="Failed to load the managers' details">
           {problem}
@@ -81,7 +87,9 @@ export function ManagersPage() {
         <Table
           label="managers"
           rows={managers}
-          columns={COLUMNS.filter(({ value }) => managers.some((each) => value?.(each) !== undefined))}
+          columns={COLUMNS.filter(({ value }) =>
+            managers.some((each) => value?.(each) !== undefined),
+          )}
           id={({ nodeId }) => nodeId}
           sortBy="Name"
         />

@@ -114,14 +114,14 @@ function resourcesOf(node: OverviewNode, host: HostUsage | undefined): Resource[
       name: "CPU",
       total: node.cpus,
       used: host?.cpus,
-      reserved: undefined,
+      reserved: node.reservedCpus,
       text: (cpus) => count(Number(cpus.toFixed(2)), "CPU"),
     },
     {
       name: "Memory",
       total: host?.memoryLimitBytes ?? node.memoryBytes,
       used: host?.memoryBytes,
-      reserved: undefined,
+      reserved: node.reservedMemoryBytes,
       text: sizeText,
     },
     {

@@ -102,7 +102,10 @@ export function NodesPage() {
           <Table
             label="nodes"
             rows={group?.rows ?? rows}
-            columns={nodeColumns({ isLoading: !response && problem === "", hasLabels: labels.length > 0 })}
+            columns={nodeColumns({
+              isLoading: !response && problem === "",
+              hasLabels: labels.length > 0,
+            })}
             id={({ node }) => node.id}
             search={searchText}
             sortBy="Name"
@@ -150,7 +153,10 @@ function usageColumns<T>(rowsOf: (item: T) => readonly Row[], isLoading = false)
   });
 }
 
-function nodeColumns({ isLoading, hasLabels }: Record<"isLoading" | "hasLabels", boolean>): Column<Row>[] {
+function nodeColumns({
+  isLoading,
+  hasLabels,
+}: Record<"isLoading" | "hasLabels", boolean>): Column<Row>[] {
   return [
     {
       title: "Name",
@@ -173,7 +179,9 @@ function nodeColumns({ isLoading, hasLabels }: Record<"isLoading" | "hasLabels",
     { title: "Engine", value: ({ node }) => node.engine.split("+")[0], isMinor: true },
     { title: "Tasks", type: "number", value: ({ taskCount }) => taskCount },
     ...usageColumns<Row>((row) => [row], isLoading),
-    ...(hasLabels ? [{ title: "Labels", type: "text" as const, cell: labelsCell, isMinor: true }] : []),
+    ...(hasLabels
+      ? [{ title: "Labels", type: "text" as const, cell: labelsCell, isMinor: true }]
+      : []),
   ];
 }
 

@@ -102,7 +102,11 @@ const COLUMNS: Column<Row>[] = [
     cell: ({ atMs }) => <Time atMs={atMs} isAbsolute={true} />,
   },
   { title: "Type", value: ({ type }) => type, isMinor: true },
-  { title: "Object", value: nameOf, cell: (row) => <span class="event-object">{objectLink(row)}</span> },
+  {
+    title: "Object",
+    value: nameOf,
+    cell: (row) => <span class="event-object">{objectLink(row)}</span>,
+  },
   {
     title: "Event",
     type: "text",

@@ -125,7 +125,10 @@ describe.skipIf(obstacle !== undefined)(`event pages (${obstacle ?? "chromium"})
     await page.getByText("No events in this period").waitFor();
     await visit(page, "nodes");
     await page.getByText("This manager's event log begins at").waitFor();
-    await waitFor("the slider", async () => (await page.getByRole("slider").inputValue()) === "100");
+    await waitFor(
+      "the slider",
+      async () => (await page.getByRole("slider").inputValue()) === "100",
+    );
     await press("Back to now");
     await page.getByRole("columnheader", { name: "Tasks" }).waitFor();
   });
@@ -137,8 +140,8 @@ describe.skipIf(obstacle !== undefined)(`event pages (${obstacle ?? "chromium"})
         ResolveImage: "never",
       });
     await deploy("page:1");
+    const atMs = cluster.ports.nowMs() + 1;
     await deploy("page:2");
-    const atMs = cluster.ports.nowMs();
     cluster.ports.readEventLog = async () => [
       { atMs, type: "stack", id: "blog", name: "blog", text: "revision 2" },
     ];

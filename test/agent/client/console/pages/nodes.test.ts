@@ -7,7 +7,7 @@ import { type Console, startConsole } from "../../../../../agent/client/console/
 import { act } from "../../../../../agent/client/console/server/act.ts";
 import { OWN_LEVEL } from "../../../../../core/store/levels.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
-import { CLUSTER_ID, makeNode, NODE_ID } from "../../../api/fake-ports.ts";
+import { makeNode, NODE_ID } from "../../../api/fake-ports.ts";
 import {
   accessibilityViolations,
   browserObstacle,
@@ -31,7 +31,7 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
   let problems: string[];
   const requests: string[] = [];
   const setLevel = (level: number) => {
-    const object = cluster.ports.rows.cluster(CLUSTER_ID);
+    const object = cluster.ports.rows.cluster();
     if (object) cluster.ports.put("cluster", { ...object, level });
   };
   const specOf = (id: string) => cluster.ports.rows.node(id)?.spec;
@@ -48,14 +48,21 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     await fillCluster(cluster);
     setLevel(OWN_LEVEL);
     const create = async (Name: string, set: Record<string, unknown>) => {
-      const id = await cluster.createService({ Name, Mode: { Replicated: { Replicas: 1 } }, ...set });
+      const id = await cluster.createService({
+        Name,
+        Mode: { Replicated: { Replicas: 1 } },
+        ...set,
+      });
       cluster.addTask(id, { id: `${Name}1`, slot: 1, node: "node4" });
       return id;
     };
     const volume = (Source: string) => ({ Mounts: [{ Type: "volume", Source, Target: "/data" }] });
     await create("notes", { container: volume("notes_data") });
     await create("bank", { container: volume("bank_data"), Labels: { "shoal.stateful": "true" } });
-    await create("gpu", { template: { Placement: { Constraints: ["node.hostname==edge-4"] } } });
+    const Placement = { Constraints: ["node.hostname==edge-4"] };
+    await create("gpu", {
+      template: { Placement, Resources: { Reservations: { NanoCPUs: 25e7 } } },
+    });
     const etcd = await create("etcd", { Labels: { "shoal.max-unavailable": "1" } });
     cluster.addTask(etcd, { id: "etcd2", slot: 2, node: "node7" });
     // An hour of samples with a gap in the middle.
@@ -98,6 +105,14 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     await waitFor("the group", async () => (await links.count()) === 1);
   });
 
+  test("shows a node's capacity, with the used and reserved amounts", async () => {
+    await visit(page, "node/node2");
+    await row("CPU").getByText("1.5 CPUs").waitFor();
+    expect(await cells("CPU")).toEqual(["CPU", "2 CPUs", "1.5 CPUs", "0 CPUs"]);
+    await visit(page, "node/node4");
+    await row("CPU").getByText("0.25 CPUs").waitFor();
+  });
+
   test("a dead node's tasks and usage are unknown", async () => {
     await visit(page, "node/node7/tasks");
     await row("etcd.2").getByText("Unknown", { exact: true }).waitFor();
@@ -117,7 +132,7 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     }`);
     await visit(page, "node/node2/metrics");
     const chart = page.locator("figure", { hasText: "of 2 CPUs" });
-    await chart.getByRole("img", { name: /25 % at|75 % at \S+.*peak 100 %/ }).waitFor();
+    await chart.getByRole("img", { name: /75 % at .*, peak 100 % at/ }).waitFor();
     await chart.locator("canvas").waitFor();
     await page.locator("figure", { hasText: "Network" }).getByText("No samples yet").waitFor();
     const width = async () => (await chart.locator(".u-over").boundingBox())?.width ?? 0;
