@@ -23,6 +23,7 @@ import { type FakeCluster, startFakeCluster } from "../client/console/fake-clust
 import { BRIDGE, makeNode, makeTask, NET1_ID, NODE_ID } from "./fake-ports.ts";
 import { startTlsApi } from "./tls-fixture.ts";
 import { tagValue } from "../../../agent/backups/snapshot-tags.ts";
+import { resolveEndpoint, type Target } from "../../../agent/client/endpoint.ts";
 import type { JobRequest } from "../../../net/rpc/backup-schemas.ts";
 import { declaredRoutes } from "../../../core/ingress/labels.ts";
 import { BUILD_LABEL } from "../../../agent/builds/cache.ts";
@@ -54,6 +55,8 @@ export type AuthzCluster = {
   /** A port on which the tasks listen. */
   taskPort: number;
   call(user: string, method: string, path: string, body?: unknown): Promise<Reply>;
+  /** Returns the endpoint through which a client connects as the user. */
+  targetOf(user: string): Target;
   /** Applies the proposals that are made while `change` runs. */
   applying<T>(change: () => Promise<T>): Promise<T>;
   stop(): Promise<void>;
@@ -141,6 +144,14 @@ export async function startAuthzCluster(): Promise<AuthzCluster> {
       .map(({ method, path }) => `${method} ${path}`),
     call: (user, method, path, body) =>
       request(join(dir, `client-${user}`), front.port, { method, path, body }),
+    targetOf: (user) =>
+      resolveEndpoint(
+        {},
+        {
+          DOCKER_HOST: `tcp://127.0.0.1:${front.port}`,
+          DOCKER_CERT_PATH: join(dir, `client-${user}`),
+        },
+      ).target,
     applying: async (change) => {
       ports.propose = propose;
       try {

@@ -2,11 +2,11 @@
 import type { NodeConnections } from "../../../../net/rpc/methods.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 
-/** `subject` is a service with backup labels, or one of its volumes. */
+/** `subject` is a service with backup labels, or one of its volumes. Without `snapshot`, each slot gets its latest. */
 export type ResourceAction =
   | { do: "back-up"; subject: string; isForced?: boolean }
   | { do: "back-up-cluster" }
-  | { do: "restore"; subject: string; snapshot: string; node?: string; newVolume?: string }
+  | { do: "restore"; subject: string; snapshot?: string; node?: string; newVolume?: string }
   | { do: "cancel-operation"; id: string }
   | { do: "remove-volume"; name: string; node: string; isForced: boolean }
   | { do: "create-data"; kind: DataKind; name: string; stack?: string; base64: string }
@@ -52,6 +52,16 @@ export type ClusterNetwork = {
   /** Such as "internal" and "attachable". */
   traits: string[];
   users: ServiceRef[];
+};
+
+export type PublishedPort = {
+  service: ServiceRef;
+  /** Absent if the Docker Engine chooses the port on each node. */
+  published?: number;
+  target: number;
+  protocol: string;
+  /** True if the port bypasses the routing mesh, so that its connections are not counted. */
+  isHostMode: boolean;
 };
 
 /** Response of GET /shoal/v1/net/use. */

@@ -12,6 +12,7 @@ import type {
   ConfigContent,
   DataKind,
   DataObject,
+  PublishedPort,
   ServiceRef,
 } from "../messages/resources.ts";
 
@@ -21,7 +22,15 @@ const TEXT_LENGTH_MAX = 100_000;
 type ApiService = {
   ID: string;
   Spec: ServiceSpec;
-  Endpoint?: { VirtualIPs?: { NetworkID: string }[] };
+  Endpoint?: {
+    VirtualIPs?: { NetworkID: string }[];
+    Ports?: {
+      PublishedPort?: number;
+      TargetPort: number;
+      Protocol: string;
+      PublishMode?: string;
+    }[];
+  };
 };
 type ApiData = { ID: string; CreatedAt: string; Spec: SecretSpec };
 type ApiNetwork = {
@@ -36,13 +45,18 @@ type ApiNetwork = {
 };
 type Config = { id: string; name: string; isTemplate: boolean; data: Buffer };
 
+async function readServices(api: ClusterApi): Promise<ApiService[]> {
+  const services = (await api.json("/services")) as ApiService[];
+  return services.sort((a, b) => (a.Spec.Name < b.Spec.Name ? -1 : 1));
+}
+
 /** Returns the services that use each object, by the object's ID. */
 async function readUsers(
   api: ClusterApi,
   idsOf: (service: ApiService) => string[],
 ): Promise<Map<string, ServiceRef[]>> {
   const users = new Map<string, ServiceRef[]>();
-  for (const service of (await api.json("/services")) as ApiService[]) {
+  for (const service of await readServices(api)) {
     for (const id of new Set(idsOf(service)))
       users.getOrInsert(id, []).push({ id: service.ID, name: service.Spec.Name });
   }
@@ -114,4 +128,18 @@ export async function listNetworks(api: ClusterApi): Promise<ClusterNetwork[]> {
       traits: [...(Internal ? ["internal"] : []), ...(Attachable ? ["attachable"] : [])],
       users: users.get(Id) ?? [],
     }));
+}
+
+export async function listPorts(api: ClusterApi): Promise<PublishedPort[]> {
+  return (await readServices(api)).flatMap(({ ID, Spec, Endpoint }) =>
+    (Endpoint?.Ports ?? []).map(
+      ({ PublishedPort: published, TargetPort, Protocol, PublishMode }) => ({
+        service: { id: ID, name: Spec.Name },
+        ...(published ? { published } : {}),
+        target: TargetPort,
+        protocol: Protocol,
+        isHostMode: PublishMode === "host",
+      }),
+    ),
+  );
 }

@@ -19,14 +19,14 @@ import {
 } from "../../volume-api.ts";
 import type { ClusterBackup, ResourceAction } from "../messages/resources.ts";
 import { action, type Area, nameField, parseBody } from "./area.ts";
-import { describeConfig, listData, listNetworks, readConfig } from "./resource-lists.ts";
+import { describeConfig, listData, listNetworks, listPorts, readConfig } from "./resource-lists.ts";
 
 const CLUSTER_BACKUP_PATH = "/shoal/v1/cluster-backup";
 
 /** A name or ID that becomes part of a path, in which ".." would select another route. */
 const refField = z.string().regex(/^\w[\w.-]{0,254}$/, "expected a name or ID");
 const kindField = z.enum(["secret", "config"]);
-const restoreFields = { subject: refField, snapshot: refField };
+const restoreFields = { subject: refField, snapshot: refField.optional() };
 
 export const RESOURCES: Area<ResourceAction> = {
   routes: (pages, api) => {
@@ -71,6 +71,7 @@ export const RESOURCES: Area<ResourceAction> = {
     get("/ingress", {}, () => readIngress(api));
     get("/ingress/certificates", {}, () => fetchCertificates(api));
     get("/net/networks", {}, () => listNetworks(api));
+    get("/net/ports", {}, () => listPorts(api));
     get("/net/use", {}, () => api.json("/shoal/v1/net/use"));
     get("/net/doctor", {}, () => api.json("/shoal/v1/net/doctor"));
   },

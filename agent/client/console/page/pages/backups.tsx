@@ -21,6 +21,7 @@ import {
   Page,
   session,
   statusRank,
+  store,
   Table,
   useResponse,
   useTicks,
@@ -28,11 +29,11 @@ import {
 import {
   type Operations,
   OperationsCard,
-  RecentOutcomes,
+  RecentOutcome,
   RunningOperations,
   useOperations,
 } from "../widgets/operations.tsx";
-import { ApiTime, Links, None, StackLink } from "../widgets/resource-links.tsx";
+import { ApiTime, Links, None, ServiceWithStatus, StackLink } from "../widgets/resource-links.tsx";
 import { BackUpButton, hasFailed, SnapshotsCard } from "../widgets/snapshots.tsx";
 
 const POLL_MS = 10_000;
@@ -217,6 +218,7 @@ export function ServiceBackupsPage({ name }: { name: string }) {
   }
   const { ServiceID, Stack, Volumes, Repository, Keep, Mode, NextRun, LastSuccess, LastFailure } =
     backup;
+  const service = store.services.get(ServiceID);
   return (
     <Page
       title={name}
@@ -225,11 +227,11 @@ export function ServiceBackupsPage({ name }: { name: string }) {
       actions={<BackUpButton subject={name} backup={backup} />}
     >
       <RunningOperations operations={operations} />
-      <RecentOutcomes operations={operations} />
+      <RecentOutcome operations={operations} />
       <Card>
         <Facts
           facts={[
-            ["Service", <a href={href("service", ServiceID)}>{name}</a>],
+            ["Service", service ? <ServiceWithStatus service={service} /> : name],
             ["Stack", <StackLink name={Stack} />],
             [
               "Volumes",

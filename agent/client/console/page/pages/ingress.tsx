@@ -8,6 +8,7 @@ import type {
   ProxyInfo,
   RouteInfo,
 } from "../../../../specs/ingress.ts";
+import { count } from "../../cluster-state.ts";
 import type { NetworkUsage } from "../../messages/resources.ts";
 import {
   ActionButton,
@@ -174,8 +175,6 @@ function RouteTable({
   const issuers = new Map(
     certificates.flatMap(({ UsedBy, Issuer }) => UsedBy.map((host) => [host, Issuer] as const)),
   );
-  const issuerOf = ({ Host, Certificate }: RouteInfo) =>
-    Certificate && (issuers.get(Host) ?? sourceText(Certificate.Source));
   return (
     <>
       {Enabled ? null : <Disabled />}
@@ -214,41 +213,19 @@ function RouteTable({
           {
             title: "Service",
             value: ({ Service }) => Service,
-            cell: ({ Service, Port }) => (
-              <Links links={[{ title: `${Service}:${Port}`, to: addressOf(Service) }]} />
+            isMinor: true,
+            cell: ({ Service, Port, ReadyTasks }) => (
+              <>
+                <Links links={[{ title: `${Service}:${Port}`, to: addressOf(Service) }]} />
+                <p class="quiet">{count(ReadyTasks, "ready task")}</p>
+              </>
             ),
           },
           {
-            title: "Ready tasks",
-            type: "number",
-            isMinor: true,
-            value: ({ ReadyTasks }) => ReadyTasks,
-          },
-          {
             title: "Certificate",
-            value: ({ Certificate }) => Certificate?.State,
-            cell: ({ Certificate, TLS }) =>
-              Certificate ? (
-                <Badge
-                  level={CERTIFICATE_LEVELS[Certificate.State]}
-                  label={capitalize(Certificate.State)}
-                  detail={Certificate.Message}
-                />
-              ) : (
-                <None text={TLS === "off" ? "HTTP only" : "–"} />
-              ),
-          },
-          {
-            title: "Issuer",
-            isMinor: true,
-            value: issuerOf,
-            cell: (row) => issuerOf(row) ?? <None />,
-          },
-          {
-            title: "Expires",
             isMinor: true,
             value: ({ Certificate }) => Certificate?.ExpiresAt,
-            cell: ({ Certificate }) => <ApiTime time={Certificate?.ExpiresAt} />,
+            cell: (row) => <RouteCertificate route={row} issuer={issuers.get(row.Host)} />,
           },
           {
             title: "Problem",
@@ -262,6 +239,30 @@ function RouteTable({
           },
         ]}
       />
+    </>
+  );
+}
+
+/** Only admins can read the issuer. Other users see where the certificate came from. */
+function RouteCertificate({
+  route: { Certificate, TLS },
+  issuer,
+}: {
+  route: RouteInfo;
+  issuer: string | undefined;
+}) {
+  if (!Certificate) return <None text={TLS === "off" ? "HTTP only" : "–"} />;
+  const { State, Source, ExpiresAt, Message } = Certificate;
+  return (
+    <>
+      <Badge level={CERTIFICATE_LEVELS[State]} label={capitalize(State)} detail={Message} />
+      {ExpiresAt === undefined ? null : (
+        <span>
+          {State === "expired" ? " " : " expires "}
+          <ApiTime time={ExpiresAt} />
+        </span>
+      )}
+      <p class="quiet">{issuer ?? sourceText(Source)}</p>
     </>
   );
 }
@@ -314,27 +315,31 @@ function Certificates({
             cell: (row) => <Badge {...certificateStatus(row)} />,
           },
           {
-            title: "Source",
-            isMinor: true,
-            value: ({ Source }) => sourceText(Source),
-            cell: ({ Source }) => sourceText(Source) ?? <None />,
-          },
-          {
             title: "Issuer",
+            type: "text",
             isMinor: true,
             value: ({ Issuer }) => Issuer,
-            cell: ({ Issuer }) => Issuer ?? <None />,
+            cell: ({ Issuer, Source }) => (
+              <>
+                {Issuer ?? <None />}
+                <p class="quiet">{sourceText(Source)}</p>
+              </>
+            ),
           },
           {
             title: "Expires",
-            value: ({ ExpiresAt }) => ExpiresAt,
-            cell: ({ ExpiresAt }) => <ApiTime time={ExpiresAt} />,
-          },
-          {
-            title: "Renews",
             isMinor: true,
-            value: ({ RenewsAt }) => RenewsAt,
-            cell: ({ RenewsAt }) => <ApiTime time={RenewsAt} />,
+            value: ({ ExpiresAt }) => ExpiresAt,
+            cell: ({ ExpiresAt, RenewsAt }) => (
+              <>
+                <ApiTime time={ExpiresAt} />
+                {RenewsAt === undefined ? null : (
+                  <p class="quiet">
+                    renewal <ApiTime time={RenewsAt} />
+                  </p>
+                )}
+              </>
+            ),
           },
           {
             title: "Used by",
@@ -347,7 +352,7 @@ function Certificates({
             title: "Actions",
             type: "actions",
             cell: (row) => (
-              <div class="actions">
+              <>
                 {hasAcme && row.Source !== "user" && row.UsedBy.length > 0 && !row.IsOrdering ? (
                   <RenewButton certificate={row} />
                 ) : null}
@@ -355,7 +360,7 @@ function Certificates({
                 {row.Source === "user" || (row.Source === "acme" && !userNames.has(row.Name)) ? (
                   <RemoveButton certificate={row} />
                 ) : null}
-              </div>
+              </>
             ),
           },
         ]}

@@ -24,7 +24,7 @@ import {
   useEvery,
 } from "../ui/index.ts";
 import { PortsCard } from "../widgets/port-table.tsx";
-import { Links, None, serviceLink, StackLink } from "../widgets/resource-links.tsx";
+import { Links, None, serviceLink } from "../widgets/resource-links.tsx";
 
 const POLL_MS = 10_000;
 /** A network is nearly full when this fraction of its addresses is in use, as in `shoal net doctor`. */
@@ -70,7 +70,7 @@ function networkStatus(row: Row): Status {
       detail: "New tasks on this network get no address.",
     };
   if (share >= FULL) return { level: "warning", label: "Nearly full" };
-  if (row.users.length > 0 || row.isIngress) return { level: "healthy", label: "In use" };
+  if (row.users.length > 0) return { level: "healthy", label: "In use" };
   // Other users' services can be on a network that belongs to no stack.
   if (session.stacks && row.stack === undefined) return { level: "inactive", label: "Shared" };
   return { level: "inactive", label: "No services" };
@@ -106,7 +106,7 @@ function NetworkTable({ rows }: { rows: Row[] }) {
           title: "Type",
           isMinor: true,
           value: ({ driver, isIngress, traits }) =>
-            [driver, ...(isIngress ? ["ingress"] : []), ...traits].join(", "),
+            [driver, ...(isIngress ? ["routing mesh"] : []), ...traits].join(", "),
         },
         {
           title: "Subnet",
@@ -129,13 +129,7 @@ function NetworkTable({ rows }: { rows: Row[] }) {
           title: "Services",
           type: "text",
           isMinor: true,
-          cell: ({ users }) => <Links links={users.map(serviceLink)} />,
-        },
-        {
-          title: "Stack",
-          isMinor: true,
-          value: ({ stack }) => stack,
-          cell: ({ stack }) => <StackLink name={stack} />,
+          cell: ({ users }) => <Links links={users.map(serviceLink)} max={2} />,
         },
         { title: "Actions", type: "actions", cell: (row) => <RemoveButton network={row} /> },
       ]}

@@ -11,21 +11,23 @@ import {
   Page,
   type Result,
   statusRank,
+  store,
   useResponse,
   useTicks,
 } from "../ui/index.ts";
 import {
   OperationsCard,
-  RecentOutcomes,
+  RecentOutcome,
   RunningOperations,
   useOperations,
 } from "../widgets/operations.tsx";
-import { Links, serviceAddresses, StackLink } from "../widgets/resource-links.tsx";
+import { Links, ServiceWithStatus, StackLink } from "../widgets/resource-links.tsx";
 import { BackUpButton, SnapshotsCard } from "../widgets/snapshots.tsx";
 import { VolumeTable, volumeStatus } from "../widgets/volume-table.tsx";
 
 /** Each request makes the nodes measure their volumes. */
 const POLL_MS = 15_000;
+const SERVICES_SHOWN_MAX = 10;
 
 export function VolumesPage() {
   const operations = useOperations();
@@ -74,7 +76,7 @@ export function VolumePage({ name }: { name: string }) {
       actions={backup && <BackUpButton subject={name} backup={backup} />}
     >
       <RunningOperations operations={operations} />
-      <RecentOutcomes operations={operations} />
+      <RecentOutcome operations={operations} />
       {copies.length === 0 ? null : <VolumeFacts copies={copies} backups={backups} />}
       <Card title="Copies">
         <Loaded
@@ -101,8 +103,8 @@ function VolumeFacts({
   copies: VolumeInfo[];
   backups: ServiceBackupInfo[] | undefined;
 }) {
-  const addressOf = serviceAddresses();
   const services = new Set(copies.flatMap(({ Users }) => Users.map(({ Service }) => Service)));
+  const users = [...store.services.values()].filter(({ name }) => services.has(name));
   const sizes = copies.flatMap(({ SizeBytes }) => SizeBytes ?? []);
   const total = `${sizes.length < copies.length ? "At least " : ""}${sizeText(sizes.reduce((sum, size) => sum + size, 0))}`;
   return (
@@ -112,10 +114,11 @@ function VolumeFacts({
           ["Stack", <StackLink name={copies.find(({ Stack }) => Stack !== undefined)?.Stack} />],
           [
             "Services",
-            <Links
-              links={[...services].map((title) => ({ title, to: addressOf(title) }))}
-              max={20}
-            />,
+            users.length === 0
+              ? "None"
+              : users
+                  .slice(0, SERVICES_SHOWN_MAX)
+                  .map((service) => <ServiceWithStatus key={service.id} service={service} />),
           ],
           ["Size", sizes.length === 0 ? "Unknown" : total],
           [

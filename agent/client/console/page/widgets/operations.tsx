@@ -92,26 +92,22 @@ export function RunningOperations({ operations }: { operations: Operations }) {
   );
 }
 
-/** Shows the outcome of the latest operation of each kind, for a while. A scheduled backup does not hide a restore. */
-export function RecentOutcomes({ operations }: { operations: Operations }) {
-  const latest = [...Map.groupBy(operations.response ?? [], ({ Kind }) => Kind).values()]
-    .flatMap((list) => list.slice(0, 1))
-    .filter((one) => !isRunning(one) && Date.now() - Date.parse(one.UpdatedAt) < OUTCOME_SHOWN_MS);
+/** Shows the latest outcome for a while. A scheduled backup that succeeds is not news, and must not hide a restore. */
+export function RecentOutcome({ operations }: { operations: Operations }) {
+  const operation = operations.response?.find(
+    ({ Kind, State, By }) => Kind !== "backup" || By !== undefined || State === "failed",
+  );
+  if (!operation || isRunning(operation)) return null;
+  const { Title, Message, UpdatedAt } = operation;
+  if (Date.now() - Date.parse(UpdatedAt) > OUTCOME_SHOWN_MS) return null;
+  const { level, label } = operationStatus(operation);
   return (
-    <>
-      {latest.map((operation) => {
-        const { level, label } = operationStatus(operation);
-        return (
-          <Notice
-            key={operation.ID}
-            level={level === "healthy" || level === "warning" ? level : "critical"}
-            title={`${label}: ${operation.Title}`}
-          >
-            {operation.Message} · <ApiTime time={operation.UpdatedAt} />
-          </Notice>
-        );
-      })}
-    </>
+    <Notice
+      level={level === "healthy" || level === "warning" ? level : "critical"}
+      title={`${label}: ${Title}`}
+    >
+      {Message} · <ApiTime time={UpdatedAt} />
+    </Notice>
   );
 }
 

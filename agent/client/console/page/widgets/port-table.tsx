@@ -1,9 +1,20 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The services' published ports, with their open connections. */
-import type { NetworkUsage } from "../../messages/resources.ts";
-import { Card, Empty, href, Notice, type Result, store, Table } from "../ui/index.ts";
+import type { NetworkUsage, PublishedPort } from "../../messages/resources.ts";
+import {
+  Card,
+  Empty,
+  href,
+  Loaded,
+  Notice,
+  type Result,
+  store,
+  Table,
+  useEvery,
+} from "../ui/index.ts";
 import { None } from "./resource-links.tsx";
 
+const POLL_MS = 30_000;
 const NODES_SHOWN_MAX = 6;
 const TASKS_SHOWN_MAX = 6;
 
@@ -33,27 +44,28 @@ function pathsText(connections: readonly Connection[]): string {
   );
 }
 
-export function PortsCard({ usage: { response } }: { usage: Result<NetworkUsage> }) {
+export function PortsCard({ usage }: { usage: Result<NetworkUsage> }) {
+  const result = useEvery<PublishedPort[]>("net/ports", POLL_MS);
+  return (
+    <Card title="Published ports">
+      <Loaded result={result} show={(ports) => <PortTable published={ports} usage={usage} />} />
+    </Card>
+  );
+}
+
+function PortTable(props: { published: PublishedPort[]; usage: Result<NetworkUsage> }) {
+  const { response } = props.usage;
   const nodes = response?.nodes ?? [];
   const byPort = Map.groupBy(
     nodes.flatMap(({ nodeId, ports }) => ports.map((entry) => ({ ...entry, nodeId }))),
     ({ port, protocol }) => `${port}/${protocol}`,
   );
-  const rows = [...store.services.values()].flatMap((service) =>
-    service.ports.map((text) => {
-      const [published = "", target = "", protocol = ""] = text.split(/[:/]/);
-      const port = `${published}/${protocol}`;
-      const connections = byPort.get(port) ?? [];
-      return {
-        id: `${service.id} ${text}`,
-        service,
-        port,
-        target,
-        connections,
-        open: connections.reduce((sum, { count }) => sum + count, 0),
-      };
-    }),
-  );
+  const rows = props.published.map((entry, index) => {
+    const port = `${entry.published ?? "any"}/${entry.protocol}`;
+    const connections = (entry.isHostMode ? undefined : byPort.get(port)) ?? [];
+    const open = connections.reduce((sum, { count }) => sum + count, 0);
+    return { ...entry, id: String(index), port, connections, open };
+  });
   const isKnown = response !== undefined && response.problem === undefined;
   const failed = nodes.filter(({ problem }) => problem !== undefined);
   const gap =
@@ -65,8 +77,8 @@ export function PortsCard({ usage: { response } }: { usage: Result<NetworkUsage>
       ({ nodeId, problem }) => `${nodeName(nodeId)} (${problem})`,
     );
   return (
-    <Card title="Published ports">
-      {gap === "" || rows.length === 0 ? null : (
+    <>
+      {gap === "" || rows.every(({ isHostMode }) => isHostMode) ? null : (
         <Notice
           level="warning"
           title={
@@ -99,13 +111,23 @@ export function PortsCard({ usage: { response } }: { usage: Result<NetworkUsage>
             title: "Target port",
             type: "number",
             isMinor: true,
-            value: ({ target }) => Number(target),
+            value: ({ target }) => target,
+          },
+          {
+            title: "Mode",
+            isMinor: true,
+            value: ({ isHostMode }) => (isHostMode ? "Host" : "Routing mesh"),
           },
           {
             title: "Connections",
             type: "number",
             value: ({ open }) => open,
-            cell: ({ open }) => (isKnown ? String(open) : <None text="Unknown" />),
+            cell: ({ open, isHostMode }) =>
+              isKnown && !isHostMode ? (
+                String(open)
+              ) : (
+                <None text={isHostMode ? "Not counted" : "Unknown"} />
+              ),
           },
           {
             title: "By node and task",
@@ -115,6 +137,6 @@ export function PortsCard({ usage: { response } }: { usage: Result<NetworkUsage>
           },
         ]}
       />
-    </Card>
+    </>
   );
 }

@@ -1,6 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Links from volumes, secrets, configs, routes and networks to the objects that they belong to. */
-import { href, store, Time } from "../ui/index.ts";
+import { serviceStatus } from "../../../../health/status.ts";
+import type { OverviewService } from "../../../../specs/overview.ts";
+import { alertOf, Badge, href, store, Time } from "../ui/index.ts";
 
 const LINKS_SHOWN_MAX = 3;
 
@@ -35,6 +37,15 @@ export function serviceAddresses(): (name: string) => string | undefined {
     [...store.services.values()].map(({ id, name }) => [name, href("service", id)]),
   );
   return (name) => addresses.get(name);
+}
+
+export function ServiceWithStatus({ service }: { service: OverviewService }) {
+  return (
+    <div>
+      <a href={href("service", service.id)}>{service.name}</a>{" "}
+      <Badge {...serviceStatus(service, alertOf(service.id))} />
+    </div>
+  );
 }
 
 export function StackLink({ name }: { name: string | undefined }) {

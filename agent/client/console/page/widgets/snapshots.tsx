@@ -79,8 +79,18 @@ export function SnapshotsCard({ subject, state }: { subject: string; state: stri
     `backups/snapshots?${new URLSearchParams({ subject }).toString()}`,
     state,
   );
+  const slots = new Set(
+    result.response?.filter(({ Kind }) => Kind === "files").map(({ Slot }) => Slot),
+  );
+  const restoreAll = (
+    <DialogButton
+      label="Restore all slots"
+      role="steer"
+      dialog={(close) => <RestoreAllDialog subject={subject} onClose={close} />}
+    />
+  );
   return (
-    <Card title="Snapshots">
+    <Card title="Snapshots" actions={slots.size > 1 ? restoreAll : null}>
       <Loaded
         result={result}
         show={(rows) => (
@@ -134,28 +144,58 @@ export function SnapshotsCard({ subject, state }: { subject: string; state: stri
   );
 }
 
+/** Asks the cluster what a restore in place would do. `inPlace` is the action that does it, once the plan is known. */
+function useRestorePlan(request: { subject: string; snapshot?: string } | undefined) {
+  const plan = useResponse<RestorePreview>(
+    request && `backups/restore-plan?${new URLSearchParams(request).toString()}`,
+  );
+  const [first, other] = plan.problem === "" ? (plan.response?.Slots ?? []) : [];
+  if (!request || !first) return { plan, inPlace: undefined };
+  // The API can pin the snapshot and the node only for a single slot.
+  const pinned = other ? {} : { snapshot: first.SnapshotID, node: first.NodeID };
+  return { plan, inPlace: { do: "restore", subject: request.subject, ...pinned } as const };
+}
+
+function RestoreAllDialog({ subject, onClose }: { subject: string; onClose: () => void }) {
+  const { plan, inPlace } = useRestorePlan({ subject });
+  return (
+    <ActionDialog
+      title={`Restore every slot of ${subject} from its latest snapshot?`}
+      label="Restore"
+      tone="danger"
+      {...(inPlace ? { confirmName: subject } : {})}
+      action={inPlace}
+      done={`Restoring ${subject}`}
+      onDone={() => scrollTo(0, 0)}
+      onClose={onClose}
+    >
+      <Loaded result={plan} show={(preview) => <RestoreEffects preview={preview} />} />
+    </ActionDialog>
+  );
+}
+
 function RestoreDialog(props: { subject: string; snapshot: SnapshotInfo; onClose: () => void }) {
   const { subject, snapshot, onClose } = props;
   const isDump = snapshot.Kind === "dump";
   const [target, setTarget] = useState<"in-place" | "new">(isDump ? "new" : "in-place");
   const [newVolume, setNewVolume] = useState(`${subject}_${shortId(snapshot.ID)}`);
   const isInPlace = target === "in-place";
-  const request = { subject, snapshot: snapshot.ID };
-  const plan = useResponse<RestorePreview>(
-    isInPlace ? `backups/restore-plan?${new URLSearchParams(request).toString()}` : undefined,
+  const { plan, inPlace } = useRestorePlan(
+    isInPlace ? { subject, snapshot: snapshot.ID } : undefined,
   );
-  const node = plan.problem === "" ? plan.response?.Slots[0]?.NodeID : undefined;
-  const inPlace = node === undefined ? undefined : { node };
-  const asNew = newVolume === "" ? undefined : { newVolume };
-  const choice = isInPlace ? inPlace : asNew;
+  const asNew =
+    newVolume === ""
+      ? undefined
+      : ({ do: "restore", subject, snapshot: snapshot.ID, newVolume } as const);
+
   const described = `snapshot ${shortId(snapshot.ID)} (${timeText(Date.parse(snapshot.Time))})`;
   return (
     <ActionDialog
       title={`Restore ${subject} from ${described}?`}
       label="Restore"
       tone={isInPlace ? "danger" : "primary"}
-      {...(isInPlace && inPlace ? { confirmName: subject } : {})}
-      action={choice && { do: "restore", ...request, ...choice }}
+      {...(inPlace ? { confirmName: subject } : {})}
+      action={isInPlace ? inPlace : asNew}
       done={`Restoring ${described}`}
       onDone={() => scrollTo(0, 0)}
       onClose={onClose}
