@@ -19,7 +19,9 @@ async function shopBackup(): Promise<ServiceBackupInfo | undefined> {
 
 async function preview(user: string, body: object = {}): Promise<RestoreResponse> {
   const path = "/shoal/v1/backups/shop_web/restore";
-  return JSON.parse((await authz.call(user, "POST", path, { Slot: "1", DryRun: true, ...body })).text) as RestoreResponse;
+  return JSON.parse(
+    (await authz.call(user, "POST", path, { Slot: "1", DryRun: true, ...body })).text,
+  ) as RestoreResponse;
 }
 
 test("the volumes' records give the last success once the operations have been reaped", async () => {
@@ -36,12 +38,30 @@ test("a dry run changes nothing, and names every task of the user's stacks that 
   const { rows } = authz.cluster.ports;
   const [own, foreign] = [rows.task("shop_task"), rows.task("bank_task")];
   assert(own !== undefined && foreign !== undefined, "The fixture has the tasks");
-  const ContainerSpec = { ...foreign.spec.ContainerSpec, Mounts: own.spec.ContainerSpec.Mounts ?? [] };
+  const ContainerSpec = {
+    ...foreign.spec.ContainerSpec,
+    Mounts: own.spec.ContainerSpec.Mounts ?? [],
+  };
   rows.put("task", { ...foreign, spec: { ...foreign.spec, ContainerSpec } });
   authz.effects.length = 0;
-  const slot = { Slot: "1", SnapshotID: "a".repeat(64), Volumes: ["shop_data"], NodeID: NODE_ID, Node: "alpha" };
-  expect(await preview("all")).toEqual({ Plan: { Slots: [slot], Tasks: ["bank_web.1", "shop_web.1"], OtherTasks: 0 }, Problems: [] });
-  expect((await preview("steer-shop")).Plan).toMatchObject({ Tasks: ["shop_web.1"], OtherTasks: 1 });
-  expect((await preview("all", { As: "copy" })).Plan).toMatchObject({ Slots: [{ Volumes: ["copy"] }], Tasks: [] });
+  const slot = {
+    Slot: "1",
+    SnapshotID: "a".repeat(64),
+    Volumes: ["shop_data"],
+    NodeID: NODE_ID,
+    Node: "alpha",
+  };
+  expect(await preview("all")).toEqual({
+    Plan: { Slots: [slot], Tasks: ["bank_web.1", "shop_web.1"], OtherTasks: 0 },
+    Problems: [],
+  });
+  expect((await preview("steer-shop")).Plan).toMatchObject({
+    Tasks: ["shop_web.1"],
+    OtherTasks: 1,
+  });
+  expect((await preview("all", { As: "copy" })).Plan).toMatchObject({
+    Slots: [{ Volumes: ["copy"] }],
+    Tasks: [],
+  });
   expect(authz.effects).toEqual([]);
 });
