@@ -71,7 +71,11 @@ export function checkJob(context: CheckContext, tasks: ServiceTasks): ServicePro
   }
   // A new run deletes the tasks of the failed run, but only its success ends the alert.
   if (!isRunning || !wasRoot(context, serviceAlertId(service.id))) return undefined;
-  return { ...base, title: `Job ${name} failed`, reason: "Another attempt is in progress" };
+  return {
+    ...base,
+    title: `Job ${name} has not succeeded yet`,
+    reason: "Another attempt is in progress",
+  };
 }
 
 /** Infers the result from the overview of version 0.2.0, which lists completed tasks and failures. */

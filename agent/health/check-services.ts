@@ -64,7 +64,7 @@ function checkService(context: CheckContext, tasks: ServiceTasks): ServiceProble
   if (stuck) return { ...stuck, severity: loop?.severity ?? stuck.severity };
   if (loop) return loop;
   const missing = checkReplicas(context, tasks);
-  if (!oom || (missing && !missing.isExpected)) return missing;
+  if (!oom || (missing && (missing.causeIds || !missing.isExpected))) return missing;
   return { ...oomFields(service, oom), severity: "warning", sinceMs: oom.atMs };
 }
 
@@ -145,7 +145,8 @@ function checkUpdate(tasks: ServiceTasks, nowMs: number): ServiceProblem | undef
 function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProblem | undefined {
   const { service, all, lost, starting, failedNode, failures } = tasks;
   const { name, running, wanted, idle = 0, changedAtMs = 0 } = service;
-  const isHeld = all.some(({ isIdle }) => isIdle);
+  const isFiring = wasRoot(context, serviceAlertId(service.id));
+  const isHeld = !isFiring && all.some(({ isIdle }) => isIdle);
   if (running + idle >= wanted && !isHeld) return undefined;
   const { nowMs } = context;
   const base = {
@@ -161,7 +162,6 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
   if (running + idle >= wanted)
     return { ...base, reason: "Its tasks are held back", isExpected: true };
   // An alert ends when the tasks run, not when another attempt to start them begins.
-  const isFiring = wasRoot(context, serviceAlertId(service.id));
   const overdue = starting.filter((task) => isFiring || isOverdue(task, nowMs));
   if (failedNode && (lost.length > 0 || overdue.length > 0 || starting.some(isPending)))
     return { ...base, ...outageFields(tasks, failedNode) };
@@ -182,10 +182,15 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
       sinceMs: task.sinceMs,
     };
   }
-  if (starting.length > 0) return undefined;
+  // A task can be in the state `running` without counting, for example while its node restarts the container.
+  const listed = all.filter(({ desired, isIdle }) => desired === "running" && !isIdle);
+  if (starting.length > 0 || listed.length + idle >= wanted) return undefined;
   // No task is being started, so the restart policy has given up, or the orchestrator has not reacted yet.
   const exit = last ?? service.failures[0];
-  const sinceMs = Math.max(changedAtMs, exit?.atMs ?? 0);
+  const sinceMs = all.reduce(
+    (ms, task) => Math.max(ms, task.sinceMs),
+    Math.max(changedAtMs, exit?.atMs ?? 0),
+  );
   if (!isFiring && nowMs - sinceMs < PENDING_MS) return undefined;
   if (!exit) return { ...base, reason: "Its missing tasks have not been created" };
   // Version 0.2.0 does not count the replicas that have finished as idle.

@@ -44,7 +44,7 @@ export function assessHealth(
   if (isQuorumLost) checkLostQuorum(context, leaderLostMs);
   if (overview && !isQuorumLost) {
     checkNodes(context);
-    checkManagers(context);
+    if (leaderLostMs === undefined) checkManagers(context);
     checkCapacity(context);
     checkCertificates(context);
     checkBackups(context, checkServices(context));

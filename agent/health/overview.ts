@@ -18,6 +18,7 @@ import {
   PROGRESS_DEADLINE_DEFAULT_MS,
   progressDeadlineMs,
 } from "../../core/orchestrator/progress-deadline.ts";
+import { isDisconnected } from "../../core/placement/disconnected-tasks.ts";
 import { exitedOnItsOwn } from "../../core/placement/may-restart.ts";
 import { serviceStatus } from "../../core/placement/service-status.ts";
 import { compareTasks, shouldRun, slotKeyOf } from "../../core/placement/slot.ts";
@@ -131,7 +132,9 @@ function summarizeService(
   const status = serviceStatus(service, view);
   const stack = spec.Labels?.[STACK_LABEL];
   const running = tasks.filter((task) => isKnownToRun(view, task)).length;
-  const update = summarizeUpdate(service, tasks, { running, total: status.DesiredTasks }, nameOf);
+  const wanted =
+    status.DesiredTasks + (spec.Mode.Global ? uncountedSlots(view, tasks, status.DesiredTasks) : 0);
+  const update = summarizeUpdate(service, tasks, { running, total: wanted }, nameOf);
   const dependsOn = dependenciesOf(spec.Labels).map(({ serviceName }) => serviceName);
   const localVolumes = localVolumesOf(spec.TaskTemplate);
   return {
@@ -141,7 +144,7 @@ function summarizeService(
     image: spec.TaskTemplate.ContainerSpec.Image.replace(/@sha256:[0-9a-f]+$/, ""),
     ...(stack === undefined ? {} : { stack }),
     running,
-    wanted: status.DesiredTasks,
+    wanted,
     completed: status.CompletedTasks,
     changedAtMs: service.updatedAtMs,
     ports: (endpoint?.ports ?? []).map(
@@ -154,6 +157,19 @@ function summarizeService(
     ...(dependsOn.length === 0 ? {} : { dependsOn }),
     canUndo: previousSpec !== undefined,
   };
+}
+
+/**
+ * Counts the slots of a global service that `docker service ls` leaves out: those between two tasks and, if nothing
+ * else remains, those on down nodes. Without them, a failing service would look as if it were stopped on purpose.
+ */
+function uncountedSlots(view: OverviewView, tasks: readonly Task[], desiredCount: number): number {
+  const slots = [...Map.groupBy(tasks.filter(shouldRun), slotKeyOf).values()];
+  const waiting = slots.filter((slot) =>
+    slot.every(({ desiredState }) => desiredState === "ready"),
+  );
+  if (desiredCount + waiting.length > 0) return waiting.length;
+  return slots.filter((slot) => slot.some((task) => isDisconnected(view, task))).length;
 }
 
 /** Unlike `docker service ls`, this does not trust the last report of a node whose Docker Engine is down. */

@@ -39,7 +39,9 @@ export function createServiceReader(
     const tasks = view.tasksByService(service.id);
     const hasCurrentSpec = createSpecMatcher(service);
     // Most services have only running tasks, so skip sorting them into slots.
-    const isSettled = tasks.every(({ status }) => status.state === "running");
+    const isSettled = tasks.every(
+      (task) => task.status.state === "running" && !task.recentFailures,
+    );
     const slots = isSettled ? [] : slotsOf(tasks);
     const idleSlots = slots.filter((slot) => isIdle(service, slot, isFenced));
     const idle = isJob(service.spec) ? 0 : idleSlots.length;
@@ -83,11 +85,12 @@ function isIdle(service: Service, slot: Slot, isFenced: (task: Task) => boolean)
   if (isSlotStopped(service, slot.number) || active.some(isFenced)) return true;
   const last = slot.tasks.findLast(({ status }) => isTaskDead(status.state));
   if (last?.status.state !== "complete") return false;
-  // A global service does not count such slots as desired in the first place.
-  if (slot.nodeId !== undefined) return false;
   if (active.length > 0)
     return isPeriodic(service) && active.every(({ desiredState }) => desiredState === "ready");
-  return !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, []);
+  // A global service does not count a finished slot as desired in the first place.
+  return (
+    slot.nodeId === undefined && !mayRestart(service.spec.TaskTemplate.RestartPolicy, last, [])
+  );
 }
 
 function exitTimesOf(

@@ -43,6 +43,7 @@ export type OverviewService = {
   stack?: string;
   /** The running tasks, except those on unreachable nodes and on nodes whose Docker Engine is down. */
   running: number;
+  /** For a global service, this includes the nodes on which a task is waiting for its restart. */
   wanted: number;
   completed: number;
   /**

@@ -1,4 +1,5 @@
 /** Generates the table of metrics by parsing the output of the agent's own Prometheus exporter. */
+import { renderAlertMetrics } from "../../agent/health/metrics.ts";
 import { type NodeMetrics, renderMetrics } from "../../agent/node/metrics.ts";
 import { code, codeList, table } from "./markdown.ts";
 
@@ -60,14 +61,13 @@ const LEADER: Required<NodeMetrics> = {
 
 export function exportedMetrics(): Metric[] {
   const families = /^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)\n(.*)$/gm;
-  return [...renderMetrics(LEADER).matchAll(families)].map(
-    ([, name = "", help = "", type = "", sample = ""]) => ({
-      name,
-      type,
-      help,
-      labels: sample.match(/\w+(?==")/g) ?? [],
-    }),
-  );
+  const text = renderMetrics(LEADER) + renderAlertMetrics({ alerts: [], unknown: [] });
+  return [...text.matchAll(families)].map(([, name = "", help = "", type = "", sample = ""]) => ({
+    name,
+    type,
+    help,
+    labels: sample.match(/\w+(?==")/g) ?? [],
+  }));
 }
 
 export function metricTable(): string {

@@ -4,6 +4,7 @@
  */
 import type { Command } from "commander";
 import { ClusterError } from "../../../core/errors.ts";
+import alerts from "../../manual/alerts.md" with { type: "text" };
 import api from "../../manual/api.md" with { type: "text" };
 import backups from "../../manual/backups.md" with { type: "text" };
 import benchmarks from "../../manual/benchmarks.md" with { type: "text" };
@@ -73,6 +74,7 @@ export const PAGES: Record<Topic, string> = {
   security,
   troubleshooting,
   console: consolePage,
+  alerts,
   api,
   features,
   backups,

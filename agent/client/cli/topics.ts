@@ -27,6 +27,7 @@ export const TOPICS = [
   "security",
   "troubleshooting",
   "console",
+  "alerts",
   "notifications",
   "api",
   "features",

@@ -110,7 +110,7 @@ export type NodeHost = {
   /** Callbacks of service log streams that are waiting for new tasks. */
   readonly taskListeners: Set<() => void>;
   /**
-   * Subscribers to changes of the cluster state (routes/cluster-copy.ts). They are called without an argument when the
+   * Subscribers to changes of the cluster state (health/cluster-cache.ts). They are called without an argument when the
    * whole state has been replaced.
    */
   readonly changeListeners: Set<(changes?: readonly Change[]) => void>;

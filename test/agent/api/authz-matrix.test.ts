@@ -46,7 +46,7 @@ const RULES: [Access, Kind, string[]][] = [
     [
       "GET,HEAD /_ping",
       "GET /{version,info,events,nodes,nodes/:id,services,tasks,networks,containers/json}",
-      "GET /shoal/v1/{access,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
+      "GET /shoal/v1/{access,alerts,status,managers,metrics,openapi.json,picture,journal,journal/at/:id}",
       "GET /shoal/v1/{backups,ingress}",
       "GET /shoal/v1/silences",
       "GET /shoal/v1/{use,nodes/:id/use,net/doctor,net/use,stacks,operations,images,volumes}",

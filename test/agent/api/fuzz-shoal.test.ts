@@ -467,6 +467,7 @@ const hostile: (() => Call)[] = [
     ]),
   }),
   () => ({ method: "GET", path: `/shoal/v1/why/${oddName()}` }),
+  () => ({ method: "GET", path: `/shoal/v1/alerts?wait=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/use?service=x${oddName()}` }),
   () => ({ method: "GET", path: `/shoal/v1/${pick(["nodes", "tasks"])}/x${oddName()}/use` }),
   () => ({
