@@ -21,6 +21,7 @@ import {
   type ServiceProblem,
   type ServiceTasks,
   sortTasks,
+  STARTING_MS,
   waitReason,
   whyRemedy,
 } from "./service-tasks.ts";
@@ -171,7 +172,9 @@ function checkReplicas(context: CheckContext, tasks: ServiceTasks): ServiceProbl
     const stopping = new Set(
       all.filter(({ desired }) => desired === "shutdown").map((task) => task.name),
     );
-    const blocked = overdue.find((task) => !isPending(task) || !stopping.has(task.name));
+    const blocked = overdue.find(
+      (task) => !stopping.has(task.name) || nowMs - task.sinceMs >= STARTING_MS,
+    );
     if (!blocked && !isFiring)
       return { ...base, reason: "The previous tasks are still stopping", isExpected: true };
     const task = blocked ?? oldest;
@@ -224,9 +227,9 @@ function linkDependencies(context: CheckContext, sorted: ReadonlyMap<string, Ser
     const finding = findings.get(serviceAlertId(service.id));
     if (!finding || finding.causeIds) continue;
     const dependencies = (service.dependsOn ?? []).flatMap((name) => byName.get(name) ?? []);
-    const isAwaited = ({ name }: OverviewService) =>
-      starting.some((task) => isPending(task) && task.message.startsWith(`waits for ${name}`));
-    const awaited = dependencies.find(isAwaited);
+    // The scheduler's message comes from core/placement/start-order.ts.
+    const awaitedName = /^waits for ([\w.-]+)/.exec(starting.find(isPending)?.message ?? "")?.[1];
+    const awaited = dependencies.find(({ name }) => name === awaitedName);
     if (awaited) {
       finding.causeIds = [serviceAlertId(awaited.id)];
       // A stopped dependency has no alert of its own, and will not start by itself.

@@ -55,7 +55,7 @@ export function serviceSubject({
   return { type: "service", id, name, ...(stack === undefined ? {} : { stack }) };
 }
 
-/** A node has one alert for being down, shut down or without its engine, because one outage passes through all three. */
+/** A node has one alert for being down, shut down or without its engine, since an outage passes through each. */
 export const nodeAlertId = (nodeId: string) => `node/${nodeId}`;
 /** A service has one alert for its tasks, because a crash loop, an OOM kill and a paused update follow each other. */
 export const serviceAlertId = (serviceId: string) => `service/${serviceId}`;

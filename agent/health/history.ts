@@ -57,7 +57,9 @@ export function settle(context: CheckContext): {
     const hold = (untilMs: number) =>
       history.set(id, { kind, subjectId: subject.id, sinceMs, quietUntilMs: untilMs });
 
-    if (causeId !== undefined) fire(wasRoot ? { wasRoot } : { quietUntilMs: nowMs + RECOVERY_MS });
+    // A node that is still down when the quorum returns is not recovering.
+    const recovery = subject.type === "node" ? {} : { quietUntilMs: nowMs + RECOVERY_MS };
+    if (causeId !== undefined) fire(wasRoot ? { wasRoot } : recovery);
     else if (wasRoot) fire({ wasRoot });
     else if (isExpected) hold(Math.max(quietUntilMs, nowMs + TRANSITION_MS));
     else if (nowMs < quietUntilMs) hold(quietUntilMs);

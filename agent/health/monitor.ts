@@ -1,4 +1,4 @@
-/** Gathers a manager's observations and runs the health model on them. It works only while someone asks for a report. */
+/** Gathers a manager's observations and runs the health model on them. It is idle between requests. */
 import { ClusterError } from "../../core/errors.ts";
 import { heartbeatPeriodOf } from "../../core/objects/node-absence.ts";
 import type { RaftStatus } from "../../core/threads/protocol.ts";

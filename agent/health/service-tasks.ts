@@ -8,12 +8,12 @@ import type {
 } from "../specs/overview.ts";
 import { type CheckContext, type Finding, MINUTE_MS, nodeAlertId } from "./check.ts";
 import { findRepeatedExits } from "./repeated-exits.ts";
-import { isOutOfService, nodeStatus } from "./status.ts";
+import { hasLeft, isOutOfService, isUnreachable, nodeStatus } from "./status.ts";
 
 /** How long a task may wait for a node. */
 export const PENDING_MS = 30_000;
 /** How long a task may stay in one step of its start, such as pulling its image or passing its health check. */
-const STARTING_MS = 5 * MINUTE_MS;
+export const STARTING_MS = 5 * MINUTE_MS;
 /** A crash loop ends once no task has exited for this long, or for the length of its last three exits. */
 const STABLE_MS = 2 * MINUTE_MS;
 
@@ -96,16 +96,18 @@ export function failureFields({ name, node, error, exitCode, taskId }: OverviewF
 }
 
 /** Returns the fields of an alert that a node's outage explains. */
-export function outageFields({ lost: [lost] }: ServiceTasks, node: OverviewNode) {
-  const state = node.isEngineDown
-    ? "whose Docker Engine is down"
-    : `which is ${nodeStatus(node).label.toLowerCase()}`;
-  return {
-    reason: `${lost ? `${lost.name} is on` : "It is waiting for"} ${node.name}, ${state}`,
-    causeIds: [nodeAlertId(node.id)],
-    // The node may not have an alert yet.
-    isExpected: true as const,
-  };
+export function outageFields(
+  { lost: [lost] }: ServiceTasks,
+  node: OverviewNode,
+): Pick<Finding, "reason" | "causeIds" | "isExpected"> {
+  const where = `${lost ? `${lost.name} is on` : "It is waiting for"} ${node.name}`;
+  // Such a node has no alert.
+  if (hasLeft(node)) return { reason: `${where}, which has left the cluster` };
+  const state = isUnreachable(node)
+    ? `which is ${nodeStatus(node).label.toLowerCase()}`
+    : "whose Docker Engine is down";
+  // The node may not have an alert yet.
+  return { reason: `${where}, ${state}`, causeIds: [nodeAlertId(node.id)], isExpected: true };
 }
 
 export function waitReason({ name, state, message }: OverviewTask): string {

@@ -97,12 +97,10 @@ describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
       await leader.powerOff();
       const offAtMs = performance.now();
       const alert = await untilAlert("node-down h1");
-      console.log("DETECT", performance.now() - offAtMs);
       expect(performance.now() - offAtMs).toBeLessThan(scaledDetectionMs(15_000));
       expect(alert.consequences.map(summary)).toContain("service-unavailable db");
       expect(alert.consequences.map(summary)).toContain("quorum-at-risk cluster");
       const { stdout, code } = await lab.host(2).tryRun(["shoal", "alerts", "--exit-code"]);
-      console.log(stdout);
       expect(stdout).toMatch(/h1 is down.*\n.*└ db is not running/);
       expect(code).toBe(3);
       expect(
@@ -174,7 +172,6 @@ describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
     const deploy = "shoal stack deploy shop --resolve-image never -c -";
     await observer.tryRun(["sh", "-c", `echo '${input}' | ${deploy}`]);
     const alert = await untilAlert("deployment-failed shop_app");
-    console.log(await observer.run(["shoal", "alerts"]));
     expect(alert.consequences.map(summary)).toEqual(["crash-loop shop_app"]);
     await docker("service rm shop_app");
     await untilHealthy();
@@ -183,7 +180,6 @@ describeLab("alerts", { agents: true, isFullOnly: true }, (made) => {
   test("without a quorum, the last manager says so", async () => {
     await Promise.all([lab.host(1).killAgent("SIGKILL"), lab.host(2).killAgent("SIGKILL")]);
     const alert = await untilAlert("quorum-lost cluster");
-    console.log(await observer.run(["shoal", "alerts"]));
     expect(alert.consequences.map(summary)).toEqual(["node-down h1", "node-down h2"]);
     expect((await report()).unknown).toMatchObject([
       { reason: expect.stringContaining("no leader") },
@@ -216,7 +212,6 @@ describeLab(
         ) as HealthReport;
         return found.alerts.length >= 2 && found;
       });
-      console.log(await observer.run([DEFAULT_BINARY, "alerts"]));
       expect(alerts.map(summary)).toEqual(["node-down h2", "crash-loop crash"]);
       expect(alerts[0]?.consequences.map(summary)).toEqual(["service-unavailable db"]);
       expect(unknown.flatMap(({ kinds }) => kinds)).toContain("backup-overdue");

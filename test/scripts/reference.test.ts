@@ -68,7 +68,9 @@ describe("the reference", () => {
   });
 
   test("lists every metric that the exporter defines", () => {
-    const exporter = readFileSync(join(ROOT, "agent/node/metrics.ts"), "utf8");
+    const exporter = ["node", "health"]
+      .map((folder) => readFileSync(join(ROOT, "agent", folder, "metrics.ts"), "utf8"))
+      .join("");
     const listed = exportedMetrics().map(({ name }) => name);
     const hint = "Add a sample for the new metric in scripts/reference/metrics.ts";
     expect(listed.toSorted(), hint).toEqual(findAll(exporter, /(?<=")shoal_\w+(?=")/g));

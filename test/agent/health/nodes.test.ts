@@ -45,6 +45,17 @@ describe("nodes", () => {
     expect(evaluate({ nodes })).toEqual({ alerts: [], unknown: [] });
   });
 
+  test("a stateful task on a node that has left is an alert of its own", () => {
+    const { alerts } = evaluate({
+      nodes: [node("h1", { state: "down", message: STATUS_TEXTS.nodeLeft })],
+      services: [service("db", { running: 0, wanted: 1 })],
+      tasks: [task("db.1", "running", { nodeId: "h1" })],
+    });
+    expect(alerts).toMatchObject([
+      { id: "service/db", reason: "db.1 is on h1, which has left the cluster" },
+    ]);
+  });
+
   test("a restarting agent is unknown, and neither healthy nor down", () => {
     const nodes = [node("h1", { state: "unknown", message: STATUS_TEXTS.agentRestarting })];
     const { alerts, unknown } = evaluate({ nodes, managers: managers(false) });
@@ -190,6 +201,16 @@ describe("quorum", () => {
       "critical: h5 is down",
     ]);
     expect(titles({ nodes, managers: managers(true) })).toEqual([]);
+  });
+
+  test("a manager that stays down is reported as soon as the quorum is back", () => {
+    const poll = createPoller();
+    poll({ nodes, managers: managers(true, false, false), leaderLostMs: 12_000 });
+    const after = {
+      nodes: nodes.with(2, node("h3", { state: "down" })),
+      managers: managers(true, true, false),
+    };
+    expect(poll(after, 5_000).alerts.map(({ id }) => id)).toEqual(["node/h3"]);
   });
 
   test("an election makes everything unknown, and a long one is a lost quorum", () => {

@@ -95,6 +95,7 @@ describe("exit codes", () => {
     [1, "shoal cert revoke --file shoal", /not a certificate/],
     [1, "shoal stack logs shop nope", /no service "nope". Its services are: shop_db, shop_web/],
     [3, "shoal why --exit-code shop_web", QUIET],
+    [4, "shoal alerts --exit-code", QUIET],
     [
       70,
       "shoal agent --data-dir data --socket agent.sock --engine none.sock --api-listen invalid >&2",
@@ -106,6 +107,8 @@ describe("exit codes", () => {
   ];
 
   test.each(CASES)("%d: %s", async (code, script, stderr) => {
+    const unknown = [{ kinds: [], reason: "no leader" }];
+    (await cluster.lab.ports.health()).report = async () => ({ alerts: [], unknown });
     cluster.lab.ports.eventLogCursor = () => "0";
     cluster.lab.ports.readEventLog = async () => [
       { atMs: Date.now(), type: "node", id: "n", name: "n", text: "changed" },
