@@ -80,7 +80,7 @@ export function openEditor(parent: HTMLElement): Editor {
     shown = { ...shown, text };
     shown.onChange?.(text);
   });
-  const createState = ({ text, label, isYaml, onChange }: Document) =>
+  const createState = ({ text, isYaml, onChange }: Document) =>
     EditorState.create({
       doc: text,
       extensions: [
@@ -88,7 +88,7 @@ export function openEditor(parent: HTMLElement): Editor {
         [lineNumbers(), highlightActiveLineGutter(), highlightSpecialChars(), history(), search()],
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
         onChange ? keymap.of([indentWithTab]) : EditorState.readOnly.of(true),
-        EditorView.contentAttributes.of({ "aria-label": label, tabindex: "0" }),
+        EditorView.contentAttributes.of(() => ({ "aria-label": shown?.label ?? "", tabindex: "0" })),
       ],
     });
   const lineAt = (number: number) =>
@@ -96,15 +96,17 @@ export function openEditor(parent: HTMLElement): Editor {
 
   return {
     show: (next) => {
-      let text = shown?.text;
-      if (next.id !== shown?.id) {
-        if (shown) states.set(shown.id, { state: view.state, text: shown.text });
+      const last = shown;
+      let text = last?.text;
+      shown = next;
+      if (next.id !== last?.id) {
+        if (last) states.set(last.id, { state: view.state, text: last.text });
         const saved = states.get(next.id) ?? { state: createState(next), text: next.text };
         view.setState(saved.state);
         text = saved.text;
       }
-      shown = next;
-      if (text === next.text) return;
+      if (text === next.text && next.label === last?.label) return;
+      if (text === next.text) return view.dispatch();
       // A transaction, so that the user can undo an upload.
       isReplacing = true;
       view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: next.text } });

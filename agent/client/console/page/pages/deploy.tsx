@@ -245,7 +245,7 @@ function StackEditor({ address, source }: { address: string; source: StackSource
               <Button
                 label="Discard"
                 tone="danger"
-                onClick={() => restart(draftOf(address, conflict ?? source))}
+                onClick={() => restart(draftOf(address, conflict ?? draft.source))}
               />
             </>
           }
