@@ -54,11 +54,12 @@ export function readBase(
 }
 
 /**
- * Returns the project of an edit. A sent file can be the source of a new bind mount, and becomes part of the mounted
- * directories that contain it.
+ * Returns the project of an edit. A sent file can be the source of a new bind mount. A new file also becomes part of
+ * the mounted directories that contain it.
  */
 export function editedProject(
   { Files, Profiles, Paths }: ProjectInput,
+  { envFiles, secretFiles }: StackInputs,
   request: { Files: { Name: string }[]; Contents: Record<string, string> },
 ): ProjectInput {
   const sent = Object.keys(request.Contents);
@@ -68,6 +69,8 @@ export function editedProject(
     const known = new Set(source.Files.map(({ Name }) => Name));
     const added = sent
       .filter((name) => name.startsWith(`${path}/`))
+      // The client may have left these out of the directory on purpose.
+      .filter((name) => !Object.hasOwn(envFiles, name) && !Object.hasOwn(secretFiles, name))
       .map((name) => ({ Name: name.slice(path.length + 1), IsExecutable: false }))
       .filter(({ Name }) => !known.has(Name));
     paths.set(path, { ...source, Files: [...source.Files, ...added] });

@@ -161,7 +161,7 @@ export async function fromFiles(
   const base = Base && (await deps.read((view) => readBase(view, deps.vault, stack, Base)));
   const project = Project
     ? { ...Project, Files: Project.Files ?? files.map(({ name }) => name) }
-    : base?.inputs.project && editedProject(base.inputs.project, request);
+    : base?.inputs.project && editedProject(base.inputs.project, base.inputs, request);
   const { model, warnings, builtBy, paths, inputs } = await deps.readCompose({
     stack,
     files,

@@ -21,9 +21,11 @@ import {
 import { dataDigest } from "./names.ts";
 import { compareTexts } from "./order.ts";
 
-/** The limits on the extra conversions that test whether a value is needed: their number, and their total input. */
+/** The limits on the extra conversions that test whether a value is needed: their number, and their total size. */
 const PROBES_MAX = 64;
-const PROBED_LENGTH_MAX = 1_000_000;
+const PROBED_LENGTH_MAX = 2_000_000;
+/** Sizes, durations, fractions and booleans, which a spec shows in another form. */
+const QUANTITY = /^(?:true|false|yes|no|\d{0,2}\.\d{1,3}|(?:\d{1,5}(?:[kmg]i?b?|m?s|h)){1,3})$/i;
 /** Matches a comment or an assignment of an env file. A quoted value may span lines. */
 const ENV_ENTRY =
   /^[ \t]*(?:#.*|(?:export[ \t]+)?([^\s=:]+)[ \t]*[=:][ \t]*("(?:\\[^]|[^"\\])*"|'[^']*'|.*).*)/gm;
@@ -85,7 +87,7 @@ function rejectStandIns({ model }: ComposeResult): void {
   if (names.size === 0) return;
   const lines = [...names].map(
     (name) =>
-      `The stored value of ${name} is not available here, because it is a secret or no service used it: enter the value again`,
+      `The stored value of ${name} is not available here, because it is a secret or no service used it: enter it again, as a variable or in its env file`,
   );
   throw new ClusterError("invalid-argument", lines.slice(0, 20).join("\n"));
 }
@@ -139,7 +141,10 @@ function selectInputs(
       throw error;
     }
   };
-  const length = input.files.reduce((sum, { text }) => sum + text.length, 1);
+  // A conversion takes much longer for a byte of YAML or of a spec than for a byte of a secret or config.
+  const length =
+    JSON.stringify([input.files, model.services]).length +
+    [...model.secrets, ...model.configs].reduce((sum, { Data }) => sum + Data.length / 50, 0);
   const withheld = unneededValues(
     [...variables.values(), ...[...envFiles.values()].flat()].filter((value) => !value.isVisible),
     hasSameModel,
@@ -213,7 +218,11 @@ function visibilityIn(model: ComposeResult["model"]): (value: string) => boolean
   const texts = visibleTexts(model);
   const whole = new Set(texts.map((text) => text.slice(text.indexOf("=") + 1)));
   const joined = texts.join("\0");
-  return (value) => whole.has(value) || joined.includes(value);
+  // A command is split into words, and a port or volume at its colons.
+  return (value) =>
+    whole.has(value) ||
+    QUANTITY.test(value) ||
+    value.split(/[\s:]+/).every((part) => joined.includes(part));
 }
 
 function visibleTexts({ services, networks, secrets, configs }: ComposeResult["model"]): string[] {

@@ -28,14 +28,14 @@ const STACK = {
     image: db:1@sha256:${"a".repeat(64)}
     secrets: [password]
 secrets:
-  key: { file: ./key.bin }
+  key: { file: "\${KEY_FILE}" }
   password: { environment: PASSWORD }
 configs:
   site: { file: site.conf }
 `,
   "prod.yaml": "services:\n  web:\n    deploy: { replicas: 2 }\n",
   ".env":
-    "TAG=7\nMODE=prod\nMEMORY=64M\nPASSED=through\nPASSWORD=hush-password\nTOKEN=hush-token\nUNUSED=hush-unused\n",
+    "KEY_FILE=./key.bin\nTAG=7\nMODE=prod\nMEMORY=64M\nPASSED=through\nPASSWORD=hush-password\nTOKEN=hush-token\nUNUSED=hush-unused\n",
   "web.env": "# OLD=hush-comment\r\nCOLOUR=green\r\nOVERRIDDEN=hush-overridden\r\n",
   "key.bin": Buffer.from("hush-key\xff\x00", "latin1"),
   "site.conf": "listen 80\n",
@@ -189,6 +189,7 @@ describe("an edit of a stack", () => {
   test("lists the inputs", async () => {
     expect(await inputs()).toEqual({
       Variables: [
+        { Name: "KEY_FILE", Value: "./key.bin" },
         { Name: "MEMORY", Value: "64M" },
         { Name: "MODE", Value: "prod" },
         { Name: "PASSED", Value: "through" },

@@ -38,7 +38,7 @@ const CONTROL = {
   fontSize: "inherit",
 };
 const THEME = EditorView.theme({
-  "&": { maxHeight: "65vh", font: "0.9rem var(--mono)" },
+  "&": { maxHeight: "55vh", font: "0.9rem var(--mono)" },
   "&.cm-focused": { outline: "2px solid var(--accent)" },
   ".cm-scroller": { overflow: "auto", fontFamily: "inherit", lineHeight: "1.5" },
   ".cm-content, .cm-gutter": { minHeight: "16rem" },

@@ -117,7 +117,7 @@ export function References(
   const revert = (path: string) =>
     update((last) => ({ contents: new Map([...last.contents].filter(([key]) => key !== path)) }));
   const actions = (path: string) => (
-    <div class="actions">
+    <>
       {editableText(draft, path) === undefined ? null : (
         <Button label="Edit" onClick={() => onEdit(path)} />
       )}
@@ -126,7 +126,7 @@ export function References(
       ) : (
         <Button label="Replace" onClick={() => onSupply(path)} />
       )}
-    </div>
+    </>
   );
   const useOf = (path: string) => {
     const kind = stored.get(path)?.kind;
@@ -151,7 +151,7 @@ export function References(
         }
         columns={[
           { title: "Path", type: "text", value: (path) => path },
-          { title: "Used as", value: useOf },
+          { title: "Used as", isMinor: true, value: useOf },
           { title: "Actions", type: "actions", cell: actions },
         ]}
       />

@@ -72,7 +72,9 @@ export function DeployPage({ name }: { name: string }) {
   const result = useResponse<StackSource>(
     isAllowed && name !== "" ? stackUrl(name, "source") : undefined,
   );
-  const source = name === "" ? NO_SOURCE : result.response;
+  const kept = drafts.get(name);
+  // Unsaved edits stay on the screen while the cluster is unreachable.
+  const source = kept && isEdited(kept) ? kept.source : name === "" ? NO_SOURCE : result.response;
   const isEditable = source && (source.hasInputs || !source.isProject);
   if (isAllowed && isEditable) return <StackEditor address={name} source={source} />;
   const project = () => (
@@ -105,10 +107,11 @@ type Reviewed = { plan: StackPlan; edit: StackEdit; stack: string };
 function StackEditor({ address, source }: { address: string; source: StackSource }) {
   const [initial] = useState(() => {
     const kept = drafts.get(address);
-    const isRestored = kept !== undefined && isEdited(kept);
-    return { isRestored, draft: isRestored ? kept : draftOf(address, source) };
+    const isKept = kept !== undefined && isEdited(kept);
+    return { isRestored: isKept, draft: isKept ? kept : draftOf(address, source) };
   });
   const [draft, setDraft] = useState(initial.draft);
+  const [isRestored, setRestored] = useState(initial.isRestored);
   const [view, setView] = useState<{ tab: string; cursor?: Cursor }>({ tab: composeTabId(0) });
   const [problems, setProblems] = useState<Problem[]>([]);
   const [conflict, setConflict] = useState<StackSource | undefined>(undefined);
@@ -128,9 +131,13 @@ function StackEditor({ address, source }: { address: string; source: StackSource
     setConflict(undefined);
     setProblems([]);
     setDiscarding(false);
+    setRestored(false);
   };
-  const supply = (path: string, content: Content) =>
-    update((last) => ({ contents: new Map(last.contents).set(path, content) }));
+  const supply = (path: string, content: Content) => {
+    // A project's paths are normalized.
+    const key = draft.source.isProject ? path.replace(/^\.\//, "") : path;
+    update((last) => ({ contents: new Map(last.contents).set(key, content) }));
+  };
   const review = async () => {
     const problem = formProblem(draft);
     setProblems(problem === undefined ? [] : [{ text: problem }]);
@@ -174,7 +181,7 @@ function StackEditor({ address, source }: { address: string; source: StackSource
         </>
       }
     >
-      {initial.isRestored && edited ? (
+      {isRestored && edited ? (
         <Notice title="Your earlier edits were kept">They have not been deployed.</Notice>
       ) : null}
       <SourceNotice draft={draft} />

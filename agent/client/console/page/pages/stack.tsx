@@ -78,13 +78,12 @@ export function StackPage({ name, tab }: { name: string; tab: string }) {
             ["Last deployment", row && <Badge {...OUTCOMES[row.outcome ?? "unknown"]} />],
             ["Deployed", current && <Time atMs={current.atMs} />],
             ["Author", current && authorOf(current)],
-            ["Services", services.length],
             ["Running tasks", taskCountText(services)],
           ]}
         />
       </Card>
       <Card title="Services">
-        <ServiceTable services={services} />
+        <ServiceTable services={services} hide="stack" />
       </Card>
     </>
   );
@@ -206,7 +205,7 @@ function Deployment({ row, details }: { row: StackRow; details: StackRevisions |
   return (
     <>
       {rollbackOf === undefined ? null : (
-        <Notice level="warning" title={`Revision ${rollbackOf} failed, and was rolled back`}>
+        <Notice level={outcome === "converged" ? "info" : "warning"} title={`Revision ${rollbackOf} failed, and was rolled back`}>
           {failureOf(rollbackOf)}
         </Notice>
       )}
@@ -272,14 +271,14 @@ function Revisions({ name, revisions }: { name: string; revisions: readonly Revi
   const actions = ({ number }: Revision) => {
     const from = revisions.findLast((other) => other.number < number)?.number;
     return (
-      <div class="actions">
+      <>
         {from === undefined ? null : (
           <Button label="Changes" onClick={() => setCompared({ from, to: number })} />
         )}
         {number === current ? null : (
           <RollbackButton name={name} revision={number} label="Roll back" />
         )}
-      </div>
+      </>
     );
   };
   return (
@@ -355,7 +354,7 @@ function Files({ name, revision }: { name: string; revision: number }) {
                 id={(variable) => variable.name}
                 sortBy="Name"
                 columns={[
-                  { title: "Name", type: "code", value: (variable) => variable.name },
+                  { title: "Name", value: (variable) => variable.name },
                   {
                     title: "Value",
                     type: "text",
@@ -372,7 +371,7 @@ function Files({ name, revision }: { name: string; revision: number }) {
                 id={(file) => file.name}
                 sortBy="Path"
                 columns={[
-                  { title: "Path", type: "code", value: (file) => file.name },
+                  { title: "Path", type: "text", value: (file) => file.name },
                   { title: "Used as", value: ({ kind }) => REFERENCE_KINDS[kind] },
                   {
                     title: "Actions",
