@@ -65,7 +65,7 @@ export function planInputsUpdate(draft: Draft, view: ClusterView, stack: Stack |
   if (Bun.deepEquals(openInputs(draft.tools.vault, stack.id, current), inputs)) return;
   const updated = withInputs(draft, view, current);
   if (updated === current) return;
-  const next = withinLimits(revisions.with(-1, updated));
+  const next = withinLimits([...revisions.slice(0, -1), updated]);
   if (planned) planned.set.revisions = next;
   else setRevisions(draft, stack, next);
 }

@@ -6,7 +6,9 @@ import type { StackRequestBody } from "../../../api/routes/stack-request.ts";
 import type { PlanResponse, StackDetails } from "../../../api/routes/stack-responses.ts";
 import { decodeText, INVALID_ENCODING } from "../../../host/text-file.ts";
 import { parseEnvFile } from "../../../stacks/compose/env-file.ts";
+import { interpolateTree } from "../../../stacks/compose/interpolate.ts";
 import type { StackModel } from "../../../stacks/compose/model.ts";
+import { newReport } from "../../../stacks/compose/report.ts";
 import { type ClusterApi, messageOf, textOf } from "../../api-client.ts";
 import type {
   EnvUpload,
@@ -92,16 +94,15 @@ export async function review(api: ClusterApi, name: string, edit: StackEdit): Pr
   const body = requestOf(source, edit);
   const response = await api.call(`${stackPath(name)}/plan`, { method: "POST", body });
   const text = await textOf(response);
-  if (!response.ok) return { problems: messageOf(text).split("\n").map(problemOf) };
+  if (!response.ok) {
+    // An unset variable is only a warning, which an error omits although it may be the cause.
+    const unset = unsetVariables(await interpolationWarnings(source, edit));
+    return { problems: [...messageOf(text).split("\n").map(problemOf), ...unset] };
+  }
   const plan = planOf(JSON.parse(text) as PlanResponse, diffEdit(source, edit));
   if (source.hasInputs) return { plan };
   // Without stored variables, an unset variable has most likely been forgotten.
-  const problems = plan.warnings.flatMap((warning): Problem[] => {
-    const missingVariable = /^The variable (\w+) is not set/.exec(warning)?.[1];
-    if (missingVariable === undefined) return [];
-    const text = `The variable ${missingVariable} is not set: add it, with an empty value if it should be empty`;
-    return [{ text, missingVariable }];
-  });
+  const problems = unsetVariables(plan.warnings);
   if (problems.length > 0) return { problems };
   if (source.base) {
     plan.warnings.unshift(
@@ -145,6 +146,31 @@ function requestOf({ base, hasInputs, isProject }: StackSource, edit: StackEdit)
     ...(edit.rollsBack && { OnFailure: "rollback" }),
     ...(edit.canaryTasks !== undefined && { Canary: edit.canaryTasks }),
   };
+}
+
+function unsetVariables(warnings: readonly string[]): Problem[] {
+  return warnings.flatMap((warning) => {
+    const missingVariable = /^The variable (\w+) is not set/.exec(warning)?.[1];
+    if (missingVariable === undefined) return [];
+    const text = `The variable ${missingVariable} is not set: add it, with an empty value if it should be empty`;
+    return { text, missingVariable };
+  });
+}
+
+/** Interpolates the files with a dummy value for each variable that is set. */
+async function interpolationWarnings(source: StackSource, edit: StackEdit): Promise<string[]> {
+  // The included files of a project have their own variables.
+  if (source.isProject) return [];
+  const { parseFile } = await import("../../../stacks/compose/parse.ts");
+  const stored = new Set(source.variables.map(({ name }) => name)).difference(new Set(edit.unset));
+  const env = (name: string) =>
+    stored.has(name) || Object.hasOwn(edit.variables, name) ? "set" : undefined;
+  const report = newReport(edit.files);
+  for (const file of edit.files) {
+    const parsed = parseFile(report, file);
+    if (parsed) interpolateTree(report, env, parsed);
+  }
+  return [...report.warnings];
 }
 
 /** Reads a line of the converter's report (stacks/compose/report.ts). */

@@ -88,7 +88,10 @@ export function openEditor(parent: HTMLElement): Editor {
         [lineNumbers(), highlightActiveLineGutter(), highlightSpecialChars(), history(), search()],
         keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
         onChange ? keymap.of([indentWithTab]) : EditorState.readOnly.of(true),
-        EditorView.contentAttributes.of(() => ({ "aria-label": shown?.label ?? "", tabindex: "0" })),
+        EditorView.contentAttributes.of(() => ({
+          "aria-label": shown?.label ?? "",
+          tabindex: "0",
+        })),
       ],
     });
   const lineAt = (number: number) =>

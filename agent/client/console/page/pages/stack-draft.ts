@@ -81,7 +81,7 @@ export function isEdited(draft: Draft): boolean {
   return count > 0 || hasEditedFiles(draft);
 }
 
-/** Applies the edits to a newer revision. An edited file replaces that revision's version, which the review shows. */
+/** Applies the edits to a newer revision. Edited Compose files replace that revision's, as the review then shows. */
 export function rebased(draft: Draft, source: StackSource): Draft {
   const { variables, unset } = editOf(draft);
   const next = draftOf(draft.name, source);

@@ -205,7 +205,10 @@ function Deployment({ row, details }: { row: StackRow; details: StackRevisions |
   return (
     <>
       {rollbackOf === undefined ? null : (
-        <Notice level={outcome === "converged" ? "info" : "warning"} title={`Revision ${rollbackOf} failed, and was rolled back`}>
+        <Notice
+          level={outcome === "converged" ? "info" : "warning"}
+          title={`Revision ${rollbackOf} failed, and was rolled back`}
+        >
           {failureOf(rollbackOf)}
         </Notice>
       )}

@@ -70,7 +70,7 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
   };
   const reviseCurrent = (name: string, change: (revision: StackRevision) => StackRevision) => {
     const stack = cluster.ports.rows.stackByName(name)!;
-    const revisions = stack.revisions.with(-1, change(stack.revisions.at(-1)!));
+    const revisions = [...stack.revisions.slice(0, -1), change(stack.revisions.at(-1)!)];
     cluster.ports.put("stack", { ...stack, revisions });
   };
   const container = (name: string) =>
@@ -99,7 +99,10 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
     await confirm("Close");
 
     await page.getByLabel("Value of GREETING").fill("<b>hi</b>");
-    await page.getByRole("row", { name: "site.conf" }).getByRole("button", { name: "Edit" }).click();
+    await page
+      .getByRole("row", { name: "site.conf" })
+      .getByRole("button", { name: "Edit" })
+      .click();
     await editor("./site.conf").getByText("listen 80").waitFor();
     await page.keyboard.press("End");
     await page.keyboard.type("80");
@@ -115,7 +118,9 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
     await confirm("Deploy revision 2");
     await page.getByText("Deploying revision 2", { exact: true }).waitFor();
     expect(container("shop_web")).toMatchObject({ Env: ["GREETING=<b>hi</b>"], Secrets: secrets });
-    const config = cluster.ports.rows.config(String(container("shop_web")?.Configs?.[0]?.["ConfigID"]));
+    const config = cluster.ports.rows.config(
+      String(container("shop_web")?.Configs?.[0]?.["ConfigID"]),
+    );
     expect(atob(config?.spec.Data ?? "")).toBe("listen 8080\r\nroot /www\r\n");
 
     await visit(page, "stack/shop/revisions");
@@ -185,7 +190,7 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
 
   test("says what is missing for a stack from an older version or another client", async () => {
     await deploy("old");
-    reviseCurrent("old", ({ sealedInputs: _, ...revision }) => revision);
+    reviseCurrent("old", ({ sealedInputs: _inputs, ...revision }) => revision);
     await visit(page, "deploy/old");
     await page.getByText("The variables and referenced files are not stored").waitFor();
     await click("Review changes");
@@ -202,7 +207,7 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
 
   test("promotes a canary, shows a failure, and removes the stack", async () => {
     await deploy("news");
-    reviseCurrent("news", ({ supervision: _, ...rest }) => ({ ...rest, outcome: "converged" }));
+    reviseCurrent("news", ({ supervision: _supervision, ...rest }) => ({ ...rest, outcome: "converged" }));
     const web = () => cluster.ports.rows.serviceByName("news_web");
     for (const slot of [1, 2]) cluster.addTask(web()!.id, { id: `news${slot}`, slot });
     await deploy("news", { TAG: "2" }, { Canary: 1 });
@@ -222,7 +227,10 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
     await page.getByLabel("Type news to confirm").fill("news");
     await confirm("Remove");
     await page.getByRole("heading", { name: "Stacks" }).waitFor();
-    await waitFor("the stack is removed", () => cluster.ports.rows.stackByName("news") === undefined);
+    await waitFor(
+      "the stack is removed",
+      () => cluster.ports.rows.stackByName("news") === undefined,
+    );
   });
 
   test("fits a narrow screen, and shows a viewer neither files nor actions", async () => {
