@@ -207,7 +207,10 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
 
   test("promotes a canary, shows a failure, and removes the stack", async () => {
     await deploy("news");
-    reviseCurrent("news", ({ supervision: _supervision, ...rest }) => ({ ...rest, outcome: "converged" }));
+    reviseCurrent("news", ({ supervision: _supervision, ...rest }) => ({
+      ...rest,
+      outcome: "converged",
+    }));
     const web = () => cluster.ports.rows.serviceByName("news_web");
     for (const slot of [1, 2]) cluster.addTask(web()!.id, { id: `news${slot}`, slot });
     await deploy("news", { TAG: "2" }, { Canary: 1 });
