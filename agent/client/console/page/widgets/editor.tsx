@@ -36,10 +36,10 @@ export function FileEditor(props: {
       opened?.close();
     };
   }, []);
-  useLayoutEffect(() => void (tab && editor?.show(tab)), [editor, tab]);
+  useLayoutEffect(() => tab && editor?.show(tab), [editor, tab]);
   const lines = tab?.problemLines ?? [];
   useLayoutEffect(() => editor?.mark(lines), [editor, tab?.id, lines.join()]);
-  useLayoutEffect(() => void (cursor && editor?.goTo(cursor.line, cursor.column)), [cursor]);
+  useLayoutEffect(() => cursor && editor?.goTo(cursor.line, cursor.column), [cursor]);
   return (
     <div class="editor">
       <div class="file-tabs" role="group" aria-label="Files">

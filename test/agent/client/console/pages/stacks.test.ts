@@ -71,7 +71,7 @@ describe.skipIf(browserObstacle() !== undefined)("the stack pages", () => {
   const reviseCurrent = (name: string, change: (revision: StackRevision) => StackRevision) => {
     const stack = cluster.ports.rows.stackByName(name)!;
     const revisions = [...stack.revisions.slice(0, -1), change(stack.revisions.at(-1)!)];
-    cluster.ports.put("stack", { ...stack, revisions });
+    cluster.ports.rows.put("stack", { ...stack, revisions });
   };
   const container = (name: string) =>
     cluster.ports.rows.serviceByName(name)?.spec.TaskTemplate.ContainerSpec;
