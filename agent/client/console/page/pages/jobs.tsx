@@ -154,8 +154,12 @@ const RUN_COLUMNS: Column<JobRun>[] = [
     cell: (run) => String(run.completedTasks),
   },
   { title: "Failed tasks", type: "number", isMinor: true, cell: (run) => String(run.failedTasks) },
-  { title: "Last error", type: "text", cell: ({ error }) => error },
 ];
+const ERROR_COLUMN: Column<JobRun> = {
+  title: "Last error",
+  type: "text",
+  cell: ({ error }) => error,
+};
 
 export function JobHistory({ job: { id }, state }: { job: OverviewService; state: string }) {
   const result = useResponse<JobRuns>(`services/${id}/runs`, `${state} ${useTicks(RELOAD_MS)}`);
@@ -165,7 +169,7 @@ export function JobHistory({ job: { id }, state }: { job: OverviewService; state
       <Table
         label="runs"
         rows={runs}
-        columns={RUN_COLUMNS}
+        columns={runs.some(({ error }) => error) ? [...RUN_COLUMNS, ERROR_COLUMN] : RUN_COLUMNS}
         id={({ iteration }) => String(iteration)}
         pageSize={7}
         empty={<Empty title="The job has not run yet" />}

@@ -12,7 +12,6 @@ import {
   ActionButton,
   ActionDialog,
   Button,
-  Checkbox,
   DialogButton,
   href,
   KeyValueEditor,
@@ -42,6 +41,10 @@ export function ServiceActions(props: Subject & { onWarnings: (warnings: string[
     );
   }
   const onDone = (response: unknown) => props.onWarnings((response as UpdateResult).warnings ?? []);
+  // "Run now" changes only this counter, and there is no point in rolling that back.
+  const canRollBack = details.changes?.some(
+    ({ field }) => !isJob(service) || field !== "ForceUpdate",
+  );
   const button = (label: string, role: "run" | "steer", Form: typeof ScaleDialog) => (
     <DialogButton
       label={label}
@@ -71,7 +74,7 @@ export function ServiceActions(props: Subject & { onWarnings: (warnings: string[
       )}
       {button("Change image", "steer", ImageDialog)}
       {button("Edit environment", "steer", EnvironmentDialog)}
-      {details.changes ? button("Roll back", "run", RollbackDialog) : null}
+      {canRollBack ? button("Roll back", "run", RollbackDialog) : null}
       <ActionButton
         label="Remove"
         role="steer"
@@ -238,7 +241,9 @@ function EnvironmentDialog({ service, details, onDone, onClose }: DialogProps) {
       <StackNotice stack={service.stack} effect="replaces these variables" />
       <KeyValueEditor noun="variable" pairs={rows} onChange={setRows} />
       {rows.some(({ kept }) => typeof kept === "string") ? (
-        <Checkbox label="Reveal credentials" isChecked={false} onChange={reveal} />
+        <div>
+          <Button label="Reveal credentials" onClick={reveal} />
+        </div>
       ) : null}
       <Rollout service={service} details={details} />
       {isOutdated ? (
@@ -253,8 +258,7 @@ function EnvironmentDialog({ service, details, onDone, onClose }: DialogProps) {
 
 function RollbackDialog({ service, details, onDone, onClose }: DialogProps) {
   const { id, name, update } = service;
-  // The user confirms the changes that the dialog showed when it opened.
-  const [{ version, changes = [] }] = useState(details);
+  const { version, changes = [] } = details;
   return (
     <ActionDialog
       title={`Roll back ${name}`}

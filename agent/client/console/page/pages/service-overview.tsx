@@ -51,7 +51,6 @@ export function ServiceOverview(props: {
       <AlertsAbout matches={(subject) => subject.id === id} />
       <UpdateProgress service={service} />
       <Card title="Status">
-        <Why id={id} state={state} />
         <Facts
           facts={[
             ...counts,
@@ -61,6 +60,7 @@ export function ServiceOverview(props: {
             ["Updated", <Time atMs={updatedAtMs} />],
           ]}
         />
+        <Why id={id} state={state} />
       </Card>
       {isJob(service) ? (
         <JobHistory job={service} state={state} />
@@ -101,7 +101,8 @@ function PlacementCard({
 }: {
   service: OverviewService;
 }) {
-  const byNode = Map.groupBy(tasksOf(id), ({ nodeId }) => nodeId);
+  const tasks = tasksOf(id).filter(({ desired }) => desired !== "shutdown" && desired !== "remove");
+  const byNode = Map.groupBy(tasks, ({ nodeId }) => nodeId);
   const volumes = localVolumes?.join(", ");
   return (
     <Card title="Where it runs">
@@ -114,7 +115,7 @@ function PlacementCard({
       ) : null}
       <Table
         label="nodes"
-        rows={[...byNode].map(([nodeId, tasks]) => ({ nodeId, tasks }))}
+        rows={[...byNode].map(([nodeId, onNode]) => ({ nodeId, tasks: onNode }))}
         columns={NODE_COLUMNS}
         id={({ nodeId }) => nodeId ?? ""}
         sortBy="Node"

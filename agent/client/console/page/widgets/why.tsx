@@ -1,7 +1,15 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
 import { count } from "../../cluster-state.ts";
-import { type Column, Loaded, Notice, Table, useResponse, useTicks } from "../ui/index.ts";
+import {
+  type Column,
+  Loaded,
+  Notice,
+  Table,
+  timeText,
+  useResponse,
+  useTicks,
+} from "../ui/index.ts";
 
 type Verdict = { hostname: string; reasons: { text: string; fix: string }[] };
 /** The fields of GET /shoal/v1/why that this component shows. The other fields appear elsewhere on the page. */
@@ -43,17 +51,31 @@ function obstaclesOf(verdicts: readonly Verdict[]): Obstacle[] {
   return [...byText.values()];
 }
 
+/** Adapts the report's text, which is written for a terminal: drops the IDs from task names, and shows local times. */
+function readable(text: string): string {
+  return text
+    .replace(/(?<=\w)\.[a-z0-9]{25}\b(?!\.\w)/g, "")
+    .replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) =>
+      Number.isNaN(Date.parse(time)) ? time : timeText(Date.parse(time)),
+    );
+}
+
+/** The update's progress has its own card. */
+function withoutUpdateNote(report: Report): Report {
+  return { ...report, notes: report.notes.filter((note) => !note.startsWith("Update ")) };
+}
+
 /** Shows the diagnosis of a service or task, and reloads it whenever `state` changes. */
 export function Why({ id, state }: { id: string; state: string }) {
   const tick = useTicks(RELOAD_MS);
   const result = useResponse<Report>(`why/${encodeURIComponent(id)}`, `${state} ${tick}`);
   const show = ({ summary, notes, pending }: Report) => (
     <div class="why">
-      <p>{summary}.</p>
+      <p>{readable(summary)}.</p>
       {notes.length === 0 ? null : (
         <ul>
           {notes.slice(0, NOTES_MAX).map((note, index) => (
-            <li key={String(index)}>{note}</li>
+            <li key={String(index)}>{readable(note)}</li>
           ))}
           {notes.length > NOTES_MAX ? (
             <li>{count(notes.length - NOTES_MAX, "more note")}</li>
@@ -79,5 +101,5 @@ export function Why({ id, state }: { id: string; state: string }) {
       ) : null}
     </div>
   );
-  return <Loaded result={result} show={show} />;
+  return <Loaded result={result} show={(report) => show(withoutUpdateNote(report))} />;
 }

@@ -308,13 +308,16 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
   test.each([
     ["look", []],
     ["run", ["Scale", "Restart", "Roll back"]],
-  ] as const)("a stack's user with the role %s sees only the allowed actions", async (access, labels) => {
-    front.caller = { name: "erin", access, stacks: ["shop"] };
-    const previous = shown;
-    shown = await startConsole({ api: front.api, port: 0, isReadOnly: false });
-    await page.goto(`${shown.link()}#service/${idOf("api")}/configuration`);
-    await previous.stop();
-    await page.getByText("THEIRS").waitFor();
-    expect(await page.locator(".page-head button").allInnerTexts()).toEqual([...labels]);
-  });
+  ] as const)(
+    "a stack's user with the role %s sees only the allowed actions",
+    async (access, labels) => {
+      front.caller = { name: "erin", access, stacks: ["shop"] };
+      const previous = shown;
+      shown = await startConsole({ api: front.api, port: 0, isReadOnly: false });
+      await page.goto(`${shown.link()}#service/${idOf("api")}/configuration`);
+      await previous.stop();
+      await page.getByText("THEIRS").waitFor();
+      expect(await page.locator(".page-head button").allInnerTexts()).toEqual([...labels]);
+    },
+  );
 });
