@@ -1,6 +1,8 @@
 /** Tests the service, task and job pages in a real browser. */
 import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test";
 import type { Browser, Page } from "playwright-core";
+import { startApiProxy } from "../../../../../agent/api/proxy/listener.ts";
+import { type ClusterApi, createClusterApi } from "../../../../../agent/client/api-client.ts";
 import { MASK } from "../../../../../agent/client/console/credentials.ts";
 import { type Console, startConsole } from "../../../../../agent/client/console/serve.ts";
 import type { Task } from "../../../../../core/objects/task.ts";
@@ -13,6 +15,7 @@ import {
   visit,
 } from "../browser.ts";
 import { type FakeCluster, fillCluster, startFakeCluster, type TaskWish } from "../fake-cluster.ts";
+import { startFakeExec } from "../fake-exec.ts";
 import { DIGEST, type Front, startFront } from "../service-cluster.ts";
 
 const obstacle = browserObstacle();
@@ -48,6 +51,13 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     await cluster.call("POST", `/services/${name}/update?version=${version}`, spec);
   };
   const open = (name: string, tab = "overview") => visit(page, `service/${idOf(name)}/${tab}`);
+  /** Replaces the console, which reads its user only once. */
+  const reopen = async (api: ClusterApi, address: string) => {
+    const previous = shown;
+    shown = await startConsole({ api, port: 0, isReadOnly: false });
+    await page.goto(`${shown.link()}#${address}`);
+    await previous.stop();
+  };
   const dialog = () => page.getByRole("dialog");
   const press = (name: string) => page.getByRole("button", { name, exact: true }).first().click();
   const confirm = async (name: string) => {
@@ -305,6 +315,24 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     }
   });
 
+  test("a task's shell accepts input and shows its exit code", async () => {
+    const socketPath = `${cluster.socket}.proxy`;
+    const engineSocket = `${cluster.socket}.exec`;
+    const exec = await startFakeExec(engineSocket);
+    const proxy = await startApiProxy({ socketPath, innerSocketPath: cluster.socket, engineSocket });
+    try {
+      await reopen(createClusterApi({ type: "unix", path: socketPath }), "task/webtask1/shell");
+      await press("Open a shell");
+      await page.locator(".xterm").getByText("welcome").first().waitFor();
+      await page.keyboard.type("exit 4\n");
+      await page.getByText("The shell exited with code 4").waitFor();
+      expect(exec.sizes[0]).toMatch(/^h=\d+&w=\d+$/);
+    } finally {
+      await proxy.close();
+      exec.server.close();
+    }
+  });
+
   test.each([
     ["look", []],
     ["run", ["Scale", "Restart", "Roll back"]],
@@ -312,10 +340,7 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     "a stack's user with the role %s sees only the allowed actions",
     async (access, labels) => {
       front.caller = { name: "erin", access, stacks: ["shop"] };
-      const previous = shown;
-      shown = await startConsole({ api: front.api, port: 0, isReadOnly: false });
-      await page.goto(`${shown.link()}#service/${idOf("api")}/configuration`);
-      await previous.stop();
+      await reopen(front.api, `service/${idOf("api")}/configuration`);
       await page.getByText("THEIRS").waitFor();
       expect(await page.locator(".page-head button").allInnerTexts()).toEqual([...labels]);
     },
