@@ -212,6 +212,18 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     expect(specOf("api").TaskTemplate.ContainerSpec.Env).toEqual(["THEIRS=2"]);
   });
 
+  test("keeps the edits in a dialog while the console is disconnected", async () => {
+    await press("Edit environment");
+    await page.getByLabel("Value of THEIRS").fill("unsaved");
+    front.missing = /\/picture$/;
+    await page.locator(".disconnected").waitFor();
+    front.missing = undefined;
+    await page.locator(".disconnected").waitFor({ state: "detached" });
+    expect(await dialog().count()).toBe(1);
+    expect(await page.getByLabel("Value of THEIRS").inputValue()).toBe("unsaved");
+    await press("Cancel");
+  });
+
   test("scales, changes the image, and shows a completed rollback as a recovery", async () => {
     await open("web");
     await press("Scale");
@@ -319,7 +331,11 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
     const socketPath = `${cluster.socket}.proxy`;
     const engineSocket = `${cluster.socket}.exec`;
     const exec = await startFakeExec(engineSocket);
-    const proxy = await startApiProxy({ socketPath, innerSocketPath: cluster.socket, engineSocket });
+    const proxy = await startApiProxy({
+      socketPath,
+      innerSocketPath: cluster.socket,
+      engineSocket,
+    });
     try {
       await reopen(createClusterApi({ type: "unix", path: socketPath }), "task/webtask1/shell");
       await press("Open a shell");
