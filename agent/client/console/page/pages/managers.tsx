@@ -7,6 +7,7 @@ import type { ManagerState } from "../../messages/cluster.ts";
 import type { ManagersResponse } from "../../messages/nodes.ts";
 import { toleratedFailures } from "../../node-changes.ts";
 import {
+  alertOf,
   Badge,
   Card,
   type Column,
@@ -24,8 +25,6 @@ import {
 import { AlertList } from "../widgets/alerts.tsx";
 
 const PERIOD_MS = 10_000;
-/** The API certificate is not renewed automatically, so the page warns this long before it expires. */
-const EXPIRY_WARNING_MS = 30 * 86_400_000;
 
 type Manager = ManagerState & Partial<ManagersResponse["managers"][number]>;
 
@@ -129,17 +128,13 @@ function nodeLink(manager: Manager) {
   return <a href={href("node", manager.nodeId)}>{nameOf(manager)}</a>;
 }
 
-function statusOf({ isReachable, status }: Manager): Status {
+function statusOf({ nodeId, isReachable, status }: Manager): Status {
   if (!isReachable) return { level: "critical", label: "Unreachable" };
-  const { disk, certificateEndMs, apiCertificateEndMs, error } = status ?? {};
-  const expiresWithin = (ms: number, atMs = Number.POSITIVE_INFINITY) => atMs - Date.now() < ms;
-  if (disk?.state === "critical") return { level: "critical", label: "Disk full" };
-  if (expiresWithin(0, certificateEndMs) || expiresWithin(0, apiCertificateEndMs))
-    return { level: "critical", label: "Certificate expired" };
-  if (error !== undefined) return { level: "warning", label: "Error" };
-  if (disk?.state === "low") return { level: "warning", label: "Disk low" };
-  if (expiresWithin(EXPIRY_WARNING_MS, apiCertificateEndMs))
-    return { level: "warning", label: "Certificate expiring" };
+  if (status?.disk?.state === "critical") return { level: "critical", label: "Disk full" };
+  if (status?.disk?.state === "low") return { level: "warning", label: "Disk low" };
+  const alert = alertOf(nodeId);
+  if (alert || status?.error !== undefined)
+    return { level: alert?.severity ?? "warning", label: "Degraded" };
   return { level: status ? "healthy" : "unknown", label: "Reachable" };
 }
 
@@ -176,5 +171,9 @@ const COLUMNS: Column<Manager>[] = [
   },
   expiryColumn("Certificate expiry", "certificateEndMs"),
   expiryColumn("API certificate expiry", "apiCertificateEndMs"),
-  { title: "Problem", type: "text", value: ({ status, problem }) => status?.error ?? problem },
+  {
+    title: "Problem",
+    type: "text",
+    value: ({ nodeId, status, problem }) => status?.error ?? problem ?? alertOf(nodeId)?.title,
+  },
 ];

@@ -2,7 +2,7 @@
 /** The page of one node: its state, capacity, tasks, metrics and events. */
 import { sizeText } from "../../../../../core/size-text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
-import { nodeStatus } from "../../../../health/status.ts";
+import { isOutOfService, nodeStatus } from "../../../../health/status.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import { count } from "../../cluster-state.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";
@@ -75,7 +75,11 @@ function Overview({ node, tasks }: NodeProps) {
   return (
     <>
       <AlertList alerts={alerts} />
-      {message === "" || alerts.length > 0 ? null : <Notice title="Status">{message}</Notice>}
+      {message === "" || alerts.length > 0 ? null : (
+        <Notice level={node.state === "ready" ? "info" : "warning"} title="Status">
+          {message}
+        </Notice>
+      )}
       <Card title="Details">
         <Facts
           facts={[
@@ -191,9 +195,9 @@ function Tasks({ node, tasks }: NodeProps) {
   const { response, problem } = useUsage("nodes", node.id);
   return (
     <>
-      {node.state === "ready" || tasks.length === 0 ? null : (
+      {!isOutOfService(node) || tasks.length === 0 ? null : (
         <Notice level="warning" title="The state of these tasks is unknown">
-          The node is not reporting. Its containers may still be running.
+          The node or its Docker Engine is not responding. Its containers may still be running.
         </Notice>
       )}
       <Card>

@@ -136,10 +136,12 @@ const RESOURCES: Record<string, (host: HostUsage, node: OverviewNode) => [number
   Disk: ({ space }) => (space ? [space.sizeBytes - space.freeBytes, space.sizeBytes] : [0, 0]),
 };
 
-/** Returns a column for each resource, with the used share of the nodes that have reported their usage. */
+/** Returns a column for each resource, with its used share on one node or on the ready nodes of a group. */
 function usageColumns<T>(rowsOf: (item: T) => readonly Row[], isLoading = false): Column<T>[] {
   return Object.entries(RESOURCES).map(([title, amounts]) => {
     const value = (item: T) => {
+      // A partial sum would be misleading.
+      if (rowsOf(item).some(({ host, node }) => !host && node.state === "ready")) return undefined;
       const pairs = rowsOf(item).flatMap(({ host, node }) => (host ? [amounts(host, node)] : []));
       const sum = (part: 0 | 1) => pairs.reduce((total, pair) => total + pair[part], 0);
       return sum(1) > 0 ? Math.min(1, sum(0) / sum(1)) : undefined;
@@ -205,7 +207,7 @@ function GroupTable(props: { groups: readonly Group[]; onSelect: (title: string)
     label: `${readyCount(group)} of ${group.rows.length} ready`,
   });
   const columns: Column<Group>[] = [
-    { title: "Group", type: "text", value: ({ title }) => title },
+    { title: "Group", value: ({ title }) => title },
     {
       title: "Nodes",
       value: (group) => readyCount(group) / group.rows.length,
@@ -214,13 +216,14 @@ function GroupTable(props: { groups: readonly Group[]; onSelect: (title: string)
     {
       title: "Tasks",
       type: "number",
+      isMinor: true,
       value: ({ rows }) => rows.reduce((sum, { taskCount }) => sum + taskCount, 0),
     },
     ...usageColumns<Group>(({ rows }) => rows).map((column) => ({ ...column, isMinor: true })),
     {
       title: "Actions",
       type: "actions",
-      cell: ({ title }) => <Button label="Show nodes" onClick={() => props.onSelect(title)} />,
+      cell: ({ title }) => <Button label="Show" onClick={() => props.onSelect(title)} />,
     },
   ];
   return (

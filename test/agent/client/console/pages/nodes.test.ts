@@ -100,8 +100,9 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     await waitFor("the filter", async () => (await links.count()) === 14);
     await page.getByLabel("Filter nodes").fill("");
     await page.getByLabel("Group by label").selectOption("site");
+    await row("15 of 15 ready").getByText("No data").nth(2).waitFor();
     await row("13 of 14 ready").getByText("site=south").waitFor();
-    await row("without site").getByRole("button", { name: "Show nodes" }).click();
+    await row("without site").getByRole("button", { name: "Show" }).click();
     await waitFor("the group", async () => (await links.count()) === 1);
   });
 
@@ -113,7 +114,9 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     await row("CPU").getByText("0.25 CPUs").waitFor();
   });
 
-  test("a dead node's tasks and usage are unknown", async () => {
+  test("a dead node shows its alert, and its tasks and usage are unknown", async () => {
+    await visit(page, "node/node7");
+    await page.locator(".alerts").getByText("edge-7 is down").first().waitFor();
     await visit(page, "node/node7/tasks");
     await row("etcd.2").getByText("Unknown", { exact: true }).waitFor();
     await visit(page, "node/node7/metrics");
