@@ -26,3 +26,19 @@ export function resolveLocalTime(text: string, now: Date): string {
     date === undefined ? Number.NaN : Date.parse(`${date}T${time.replace(/^\d:/, "0$&")}`);
   return Number.isNaN(atMs) ? resolveTimeOfDay(text, now) : String(atMs / 1_000);
 }
+
+const UNIT_MS: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
+
+/** Parses a Unix timestamp in seconds, a duration before now, or a date, into Unix milliseconds. */
+export function parseTime(text: string, nowMs: number): number | undefined {
+  if (/^\d+(?:\.\d+)?$/.test(text)) return Number(text) * 1_000;
+  if (isDuration(text)) {
+    let spanMs = 0;
+    for (const [, count, unit] of text.matchAll(/(\d+(?:\.\d+)?)(h|ms|m|s)/g)) {
+      spanMs += Number(count) * (UNIT_MS[unit ?? ""] ?? 0);
+    }
+    return nowMs - spanMs;
+  }
+  const atMs = Date.parse(text);
+  return Number.isNaN(atMs) ? undefined : atMs;
+}

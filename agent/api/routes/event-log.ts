@@ -15,7 +15,7 @@ import { describeNode, describeService } from "../../manager/cluster-events.ts";
 import { currentCaller } from "../request/caller.ts";
 import type { ApiContext } from "./context.ts";
 import { isEntryInScope, isServiceInScope } from "../authz/stack-scope.ts";
-import { parseTime } from "./events.ts";
+import { parseTime } from "../../specs/parse-time.ts";
 import { json } from "./openapi.ts";
 import { route } from "./route.ts";
 

@@ -14,7 +14,7 @@ import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
 import { isVisibleEvent, visibleEngineEvents } from "../authz/container-filter.ts";
 import { type Filters, parseAnyFilters } from "../../specs/request/filters.ts";
-import { isDuration } from "../../specs/parse-time.ts";
+import { parseTime } from "../../specs/parse-time.ts";
 import { PROXY_ROUTES } from "../request/proxy-routes.ts";
 import { perApp, route } from "./route.ts";
 
@@ -156,22 +156,6 @@ function isSince(since: string | undefined, nowMs: number): EventPredicate {
 function isBefore(until: string | undefined, nowMs: number): EventPredicate {
   const untilMs = until ? parseTime(until, nowMs) : undefined;
   return (event) => untilMs === undefined || event.atMs <= untilMs;
-}
-
-const UNIT_MS: Record<string, number> = { h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
-
-/** Parses a Unix timestamp in seconds, a duration before now, or a date, into Unix milliseconds. */
-export function parseTime(text: string, nowMs: number): number | undefined {
-  if (/^\d+(?:\.\d+)?$/.test(text)) return Number(text) * 1_000;
-  if (isDuration(text)) {
-    let spanMs = 0;
-    for (const [, count, unit] of text.matchAll(/(\d+(?:\.\d+)?)(h|ms|m|s)/g)) {
-      spanMs += Number(count) * (UNIT_MS[unit ?? ""] ?? 0);
-    }
-    return nowMs - spanMs;
-  }
-  const atMs = Date.parse(text);
-  return Number.isNaN(atMs) ? undefined : atMs;
 }
 
 export type MergeOptions = {

@@ -13,7 +13,7 @@ import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import { isInSwarm, isSwarmNetwork } from "../../engine/swarm.ts";
 import { checkShape } from "../../host/shape.ts";
 import { type ApiContext, propose, readIfManager } from "./context.ts";
-import { parseTime } from "./events.ts";
+import { parseTime } from "../../specs/parse-time.ts";
 import { type Filters, matchesLabels, parseFilters } from "../../specs/request/filters.ts";
 import { relayResponse } from "../request/pass-on.ts";
 

@@ -1,4 +1,4 @@
-/** Describes the consequences of draining, removing, promoting or demoting a node. Pure, because it runs in the browser. */
+/** Describes the consequences of draining, promoting or demoting a node. Pure, because it runs in the browser. */
 import { majority } from "../../../core/raft/quorum.ts";
 import type { OverviewService, OverviewTask } from "../../specs/overview.ts";
 import { count } from "./cluster-state.ts";

@@ -55,7 +55,7 @@ async function impactOf(api: ClusterApi, id: string): Promise<NodeImpact> {
   return { ...plan, limitedServiceIds, isLocal: status.node.nodeId === id };
 }
 
-/** Uses a dry run of `shoal node retire`, which finds the node's data and asks the scheduler where its tasks could go. */
+/** Uses a dry run of `shoal node retire`, which finds the node's data and the tasks that no other node can run. */
 async function plannedImpact(api: ClusterApi, id: string) {
   const { Moves, Problems, Warnings, LeftBehind } = (await api.json(
     `/shoal/v1${nodePath(id)}/retire`,

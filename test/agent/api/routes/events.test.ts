@@ -5,9 +5,9 @@ import {
   EVENT_STREAMS_MAX,
   matches,
   mergedBody,
-  parseTime,
   renderEvent,
 } from "../../../../agent/api/routes/events.ts";
+import { parseTime } from "../../../../agent/specs/parse-time.ts";
 import { until } from "../../logs/fake-engine.ts";
 import { createLab } from "../lab.ts";
 

@@ -2,7 +2,7 @@
 /** The cluster's event log, with the timeline and with rollback buttons for the stacks that have changed. */
 import { useState } from "hono/jsx/dom";
 import { type EventLogEntry, READ_ACCESS_TEXTS } from "../../../../event-log/entry.ts";
-import { resolveLocalTime } from "../../../../specs/parse-time.ts";
+import { parseTime, resolveLocalTime } from "../../../../specs/parse-time.ts";
 import {
   Card,
   Checkbox,
@@ -37,6 +37,7 @@ export function EventsPage() {
   const { atMs } = store;
   const dayBefore = atMs === undefined ? "" : String((atMs - DAY_MS) / 1_000);
   const { response, problem } = useEvents({ about: "", since: since || dayBefore, untilMs: atMs });
+  const startMs = parseTime(since || dayBefore, Date.now()) ?? Date.now() - DAY_MS;
   const all = response?.entries ?? [];
   const entries = all.filter(
     (entry) => (type === "" || entry.type === type) && (!isChangesOnly || isChange(entry)),
@@ -72,7 +73,7 @@ export function EventsPage() {
       <Card>
         <EventTable entries={entries} pageSize={25} toolbar={toolbar} empty={empty} />
       </Card>
-      {isChangesOnly ? <ChangedStacks entries={entries} /> : null}
+      {isChangesOnly ? <ChangedStacks entries={entries} startMs={startMs} /> : null}
     </Page>
   );
 }
@@ -95,7 +96,13 @@ function SinceField({ onChange }: { onChange: (since: string) => void }) {
   );
 }
 
-function ChangedStacks({ entries }: { entries: readonly EventLogEntry[] }) {
+function ChangedStacks({
+  entries,
+  startMs,
+}: {
+  entries: readonly EventLogEntry[];
+  startMs: number;
+}) {
   const byStack = Map.groupBy(
     entries.filter(({ type }) => type === "stack"),
     ({ name }) => name,
@@ -123,8 +130,8 @@ function ChangedStacks({ entries }: { entries: readonly EventLogEntry[] }) {
             cell: ({ atMs }) => <Time atMs={atMs} isAbsolute={true} />,
           },
           {
-            title: "Before the first change",
-            cell: ({ name, atMs }) => <EarlierRevision name={name} atMs={atMs - 1} />,
+            title: "At the start of the period",
+            cell: ({ name }) => <EarlierRevision name={name} atMs={startMs} />,
           },
         ]}
       />

@@ -212,7 +212,9 @@ export function EarlierRevision({ name, atMs }: { name: string; atMs: number }) 
   return (
     <div class="actions">
       <span>{`Revision ${revision.number}${isCurrent ? ", which is still current" : ""}`}</span>
-      {isCurrent ? null : <RollbackButton name={name} revision={revision.number} />}
+      {isCurrent ? null : (
+        <RollbackButton key={String(revision.number)} name={name} revision={revision.number} />
+      )}
     </div>
   );
 }

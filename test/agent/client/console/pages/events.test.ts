@@ -140,13 +140,17 @@ describe.skipIf(obstacle !== undefined)(`event pages (${obstacle ?? "chromium"})
         ResolveImage: "never",
       });
     await deploy("page:1");
-    const atMs = cluster.ports.nowMs() + 1;
+    // The fake clock advances by 1 ms for each change, so this time is between the two revisions.
+    const startMs = cluster.ports.nowMs() - 0.5;
     await deploy("page:2");
+    // An event is logged a moment after the time of its revision.
+    const atMs = cluster.ports.nowMs() + 50;
     cluster.ports.readEventLog = async () => [
       { atMs, type: "stack", id: "blog", name: "blog", text: "revision 2" },
     ];
     await visit(page, "events");
     await page.getByLabel("Changes only").check();
+    await since(String(startMs / 1_000));
     const stacks = page.getByRole("table", { name: "changed stacks" });
     await stacks.getByText("Revision 1", { exact: true }).waitFor();
     await stacks.getByRole("button", { name: /Roll back/ }).waitFor();

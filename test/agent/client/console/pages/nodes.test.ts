@@ -89,10 +89,9 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
   test("lists nodes with their usage, filters by label and groups by label", async () => {
     await visit(page, "nodes");
     await row("edge-2").getByText("75 %").waitFor();
-    expect(await cells("edge-2")).toEqual([
-      ...["edge-2", "Ready", "Manager", "Active", "192.168.77.11", "20.10.24", "0"],
-      ...["75 %", "25 %", "No data", "site=north"],
-    ]);
+    expect((await cells("edge-2")).join("|")).toBe(
+      "edge-2|Ready|Manager|Active|192.168.77.11|20.10.24|0|75 %|25 %|No data|site=north",
+    );
     expect(await cells("edge-7")).toContain("Down");
     expect(await row("Leader").count()).toBe(1);
     const links = page.getByRole("table", { name: "nodes" }).getByRole("link");
@@ -218,7 +217,8 @@ describe.skipIf(obstacle !== undefined)(`node pages (${obstacle ?? "chromium"})`
     await dialog().getByLabel("Value of site").fill("west");
     const edit = { do: "node-labels", node: "node5", before: { site: "south" } };
     await act(api, { ...edit, labels: { site: "south", rack: "1" } });
-    await expect(act(api, { ...edit, labels: {} })).rejects.toThrow("someone else changed them");
+    const stale = await act(api, { ...edit, labels: {} }).catch(String);
+    expect(stale).toContain("someone else changed them");
     await press("Load current labels");
     await dialog().getByLabel("Value of rack").fill(EVIL);
     await press("Remove site");
