@@ -4,7 +4,7 @@ import type { Destination } from "../../core/objects/notification.ts";
 import { type Message, type MessageAlert, shorten } from "./message.ts";
 
 /** Alertmanager resolves an alert by itself if it is not sent again within this time. */
-export const ALERTMANAGER_EXPIRY_MS = 5 * 60_000;
+const ALERTMANAGER_EXPIRY_MS = 5 * 60_000;
 /** Longer than Alertmanager's default `group_wait`, so that the test alert is passed on. */
 const TEST_EXPIRY_MS = 60_000;
 const LISTED_MAX = 10;
@@ -45,10 +45,10 @@ function webhookBody(message: Message) {
     summary: headline(message),
     cluster,
     sentAt: timeOf(atMs),
-    alerts: alerts.map(({ startedAtMs, wasWarning: _, ...alert }) => ({
-      ...alert,
-      startedAt: timeOf(startedAtMs),
-    })),
+    alerts: alerts.map((alert) => {
+      const { startedAtMs, wasWarning: _, ...fields } = alert;
+      return { ...fields, startedAt: timeOf(startedAtMs) };
+    }),
   };
 }
 export type WebhookPayload = ReturnType<typeof webhookBody>;

@@ -19,7 +19,8 @@ export function runNotifier(deps: NotifierDeps, signal: AbortSignal): void {
   const notifier = createNotifier(deps);
   let timer: Timer | undefined;
   const poll = async () => {
-    await notifier.poll();
+    // The deliveries are not awaited, so that a slow receiver delays no other.
+    void (await notifier.poll());
     if (!signal.aborted) timer = setTimeout(() => void poll(), POLL_MS);
   };
   signal.addEventListener("abort", () => clearTimeout(timer));

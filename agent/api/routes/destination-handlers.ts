@@ -1,4 +1,5 @@
 /** The handlers of the destination routes in notifications.ts. */
+import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
 import { NOTIFICATIONS_LEVEL, requireLevel } from "../../../core/store/levels.ts";
 import { deliver } from "../../notifications/deliver.ts";
@@ -56,7 +57,12 @@ export async function testDestination(
   const error = await deliver(deps, destination, message);
   // Proposed without a user, because the event log would otherwise report a change of the settings.
   const set = deliveryStatus(error, deps.nowMs());
-  await deps.propose([{ type: "update", table: "destination", id: destination.id, set }]);
+  try {
+    await deps.propose([{ type: "update", table: "destination", id: destination.id, set }]);
+  } catch (cause) {
+    // The result is valid even if it cannot be stored.
+    if (!(cause instanceof ClusterError)) throw cause;
+  }
   const result = error === undefined ? { isDelivered: true } : { isDelivered: false, error };
   return { name, ...result, sentBy: self ? nodeName(self) : "" };
 }

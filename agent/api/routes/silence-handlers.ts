@@ -16,7 +16,7 @@ import { findScopedService, scopedView } from "../authz/stack-scope.ts";
 import { currentCaller, requireStackInScope } from "../request/caller.ts";
 import { type ApiContext, propose } from "./context.ts";
 
-export const SILENCES_MAX = 1_000;
+const SILENCES_MAX = 1_000;
 /** Keeps the users of one stack from using up the cluster's limit. */
 export const SILENCES_PER_STACK_MAX = 100;
 const DURATION_RANGE = "expected 1 second to 365 days";
@@ -169,6 +169,7 @@ function requireRoom(silences: readonly Silence[], stack: string | undefined): v
   );
 }
 
-function describe({ version: _, updatedAtMs: __, ...silence }: Silence): SilenceInfo {
-  return silence;
+function describe(silence: Silence): SilenceInfo {
+  const { version: _, updatedAtMs: __, ...info } = silence;
+  return info;
 }

@@ -230,11 +230,11 @@ test("destinations and silences need feature level 3, and destinations are limit
   const request = { type: "webhook", url: "http://127.0.0.1:1" } as const;
   for (let index = 0; index < DESTINATIONS_MAX; index += 1) await h.put(`d${index}`, request);
   await h.put("d0", { ...request, type: "slack" });
-  await expect(h.put("more", request)).rejects.toThrow("limit of 20");
+  expect((await h.lab.call("PUT", `${PATH}/more`, request)).text).toContain("limit of 20");
   await h.lab.ports.propose([
     { type: "update", table: "cluster", id: CLUSTER_ID, set: { level: 2 } },
   ]);
-  await expect(h.put("d0", request)).rejects.toThrow("feature level 3");
+  expect((await h.lab.call("PUT", `${PATH}/d0`, request)).text).toContain("feature level 3");
   const silence = { kind: "node-down", durationSeconds: 1 };
   expect((await h.lab.call("POST", "/shoal/v1/silences", silence)).text).toContain(
     "feature level 3",

@@ -134,7 +134,9 @@ describe("damping", () => {
     const alerts = Array.from({ length: FIRING_MAX + 1 }, (_, index) => ({
       ...nodeDown(`h${index}`, ...consequences),
       subject: consequences[0]?.subject ?? h2.subject,
-      ...{ title: long, reason: long, remedy: long },
+      title: long,
+      reason: long,
+      remedy: long,
     }));
     await h.pass(200, alerts);
     expect(hook.requests).toHaveLength(10);
