@@ -1,115 +1,172 @@
 /**
- * Benchmarks the console with a fake cluster of 1,000 hosts and 10,000 tasks. It measures the browser's main-thread CPU
- * time for each page, and the cost of 200 changes per second to the page, the console server and a manager's API.
- * `--seconds N` sets how long the changes run (default 60).
+ * Benchmarks the console with 1,000 nodes and 10,000 tasks: the time to the first page, the browser's main-thread CPU
+ * time for each page, and the CPU time and memory that 200 changes per second cost the page and the console's server.
+ * `--seconds N` sets how long the changes are measured (default 60). Moving between pages then takes half as long.
  */
+import { join } from "node:path";
 import type { CDPSession, Page } from "playwright-core";
-import { createClusterApi } from "../../agent/client/api-client.ts";
-import { startConsole } from "../../agent/client/console/serve.ts";
-import type { StoreAction } from "../../core/store/action.ts";
-import { makeNode } from "../../test/agent/api/fake-ports.ts";
-import { startBrowser } from "../../test/agent/client/console/browser.ts";
-import {
-  type FakeCluster,
-  startFakeCluster,
-} from "../../test/agent/client/console/fake-cluster.ts";
+import { startBrowser, visit } from "../../test/agent/client/console/browser.ts";
+import { type FakeCluster, startFakeCluster } from "../../test/agent/client/console/fake-cluster.ts";
 import type { BenchRow } from "../bench.ts";
+import { fillLargeCluster, readFromDisk, startChanges } from "./console-cluster.ts";
+import type { ServerReport } from "./console-server.ts";
 
-const HOSTS = 1_000;
-const SERVICES = 200;
-const TASKS_EACH = 50;
-const CHANGES_A_SECOND = 200;
-const TURN_MS = 200;
-/** The time allowed for a page to render. */
-const SETTLE_MS = 2_000;
+/** The time allowed for a page to load its data and render. */
+const SETTLE_MS = 1_000;
+const WARM_UP_MS = 15_000;
+
+type Scene = {
+  page: Page;
+  session: CDPSession;
+  askServer(shouldCollect: boolean): Promise<ServerReport>;
+};
 
 export async function measureConsole(flags: readonly string[]): Promise<BenchRow[]> {
   const at = flags.indexOf("--seconds");
   const seconds = at === -1 ? 60 : Number(flags[at + 1]);
+  if (!(seconds > 0)) throw new Error(`--seconds must be a positive number, not "${flags[at + 1]}"`);
+  await using cleanup = new AsyncDisposableStack();
   const cluster = startFakeCluster();
-  await fill(cluster);
-  const api = createClusterApi({ type: "unix", path: cluster.socket });
-  const shown = await startConsole({ api, port: 0, isReadOnly: true });
+  cleanup.defer(() => cluster.stop());
+  const taskIds = await fillLargeCluster(cluster);
+  let reply = Promise.withResolvers<ServerReport>();
+  const server = Bun.spawn([process.execPath, join(import.meta.dir, "console-server.ts"), cluster.socket], {
+    ipc: (report: ServerReport) => reply.resolve(report),
+    onExit: () => reply.reject(new Error("The console's server exited")),
+  });
+  cleanup.defer(() => server.kill());
+  const { link } = await reply.promise;
+  const askServer = (shouldCollect: boolean) => {
+    reply = Promise.withResolvers();
+    server.send(shouldCollect);
+    return reply.promise;
+  };
   const browser = await startBrowser();
+  cleanup.defer(() => browser.close());
   const page = await (await browser.newContext()).newPage();
   const session = await page.context().newCDPSession(page);
   await session.send("Performance.enable", { timeDomain: "threadTicks" });
-  await page.goto(shown.link());
-  await page.waitForSelector("h1");
-  const rows: BenchRow[] = [row("first page", "ms CPU", await busyMs(session))];
-  for (const name of ["services", "hosts"]) {
+  const scene = { page, session, askServer };
+
+  const rows = await measureFirstPage(scene, cluster, link);
+  const pages = mainPages(cluster);
+  for (const [name, address] of pages) {
     const beforeMs = await busyMs(session);
-    await page.evaluate(`location.hash = "${name}"`);
-    await page.waitForTimeout(SETTLE_MS);
+    await visit(page, address);
+    await Bun.sleep(SETTLE_MS);
     rows.push(row(name, "ms CPU", (await busyMs(session)) - beforeMs));
   }
-  const beforeMs = await busyMs(session);
-  const own = process.cpuUsage();
-  const early = await heapMb(session, page);
-  for (let turn = 0; turn < (seconds * 1_000) / TURN_MS; turn++) {
-    await change(cluster, turn);
-    await Bun.sleep(TURN_MS);
-  }
-  const { user, system } = process.cpuUsage(own);
-  rows.push(
-    row("per second of changes, page", "ms CPU", ((await busyMs(session)) - beforeMs) / seconds),
-    row("per second of changes, console and API", "ms CPU", (user + system) / 1_000 / seconds),
-    row("page's memory before", "MB", early),
-    row("page's memory after", "MB", await heapMb(session, page)),
-  );
-  await browser.close();
-  await shown.stop();
-  await cluster.stop();
-  return rows;
+  cleanup.defer(startChanges(cluster, taskIds));
+  return [...rows, ...(await measureChanges(scene, [...pages.values()], seconds))];
 }
 
 function row(name: string, unit: string, value: number): BenchRow {
-  return { name, unit, ours: Math.round(value) };
+  return { name, unit, ours: Number(value.toFixed(unit === "MB" ? 1 : 0)) };
 }
 
-async function fill(cluster: FakeCluster): Promise<void> {
-  cluster.ports.use = async () =>
-    cluster.ports.rows.nodes().map((node, index) => ({
-      nodeId: node.id,
-      host: { cpus: (index % 20) / 10, memoryBytes: (index % 40) * 1e8, memoryLimitBytes: 4e9 },
-      tasks: [],
-    }));
-  for (let index = 2; index <= HOSTS; index++) {
-    cluster.ports.put("node", makeNode(`node${index}`, `edge-${index}`, { index }));
-  }
-  for (let number = 0; number < SERVICES; number++) {
-    const Mode = { Replicated: { Replicas: TASKS_EACH } };
-    const id = await cluster.createService({ Name: `service-${number}`, Mode });
-    for (let slot = 1; slot <= TASKS_EACH; slot++) {
-      const node = `node${((number * TASKS_EACH + slot) % (HOSTS - 1)) + 2}`;
-      cluster.addTask(id, { id: taskId(number, slot), slot, node });
-    }
-  }
+/** Returns the address of each page by its row name. */
+function mainPages({ ports: { rows } }: FakeCluster): Map<string, string> {
+  const service = rows.services()[0]?.id;
+  return new Map(
+    Object.entries({
+      services: "services",
+      hosts: "nodes",
+      overview: "",
+      alerts: "alerts",
+      stacks: "stacks",
+      "one stack": "stack/stack-0",
+      "one service": `service/${service}`,
+      "one service's tasks": `service/${service}/tasks`,
+      "one service's log": `service/${service}/logs`,
+      "one node": `node/${rows.nodes().at(-1)?.id}`,
+      network: "network",
+    }),
+  );
 }
 
-const taskId = (service: number, slot: number) => `task${service}x${slot}`;
+/** Nothing has been requested yet: the browser's cache, the console's state and the manager's cache are empty. */
+async function measureFirstPage(scene: Scene, cluster: FakeCluster, link: string): Promise<BenchRow[]> {
+  const { page, session } = scene;
+  const readFromMemory = readFromDisk(cluster);
+  // The page's own clock starts with the navigation. The timer runs after the frame has been painted.
+  await page.addInitScript(`window.firstPage = new Promise((resolve) => {
+    const observer = new MutationObserver(() => {
+      if (!document.querySelector("main h1")) return;
+      observer.disconnect();
+      requestAnimationFrame(() => setTimeout(() => resolve(performance.now())));
+    });
+    observer.observe(document, { childList: true, subtree: true });
+  })`);
+  const beforeMs = await serversCpuMs(scene);
+  await page.goto(link);
+  const elapsedMs = await page.evaluate<number>("window.firstPage");
+  const rows = [
+    row("first page, elapsed", "ms", elapsedMs),
+    row("first page", "ms CPU", await busyMs(session)),
+    row("first page, console and API", "ms CPU", (await serversCpuMs(scene)) - beforeMs),
+  ];
+  await page.getByText("10000 running").waitFor();
+  readFromMemory();
+  await Bun.sleep(SETTLE_MS);
+  return rows;
+}
 
-/** Updates the status of a batch of tasks, choosing different services on each tick. */
-async function change({ ports }: FakeCluster, turn: number): Promise<void> {
-  const count = (CHANGES_A_SECOND * TURN_MS) / 1_000;
-  const actions = Array.from({ length: count }, (_, index): StoreAction => {
-    const number = turn * count + index;
-    const id = taskId(number % SERVICES, (number % TASKS_EACH) + 1);
-    const container = { id: "c".repeat(64), pid: number, exitCode: 0 };
-    const status = { state: "running" as const, atMs: Date.now(), message: `${number}`, container };
-    return { type: "update", table: "task", id, set: { status } };
-  });
-  await ports.propose(actions);
-  ports.proposed.length = 0;
+async function measureChanges(scene: Scene, addresses: readonly string[], seconds: number): Promise<BenchRow[]> {
+  const { page, session, askServer } = scene;
+  const navigateFor = async (ms: number) => {
+    const endMs = performance.now() + ms;
+    while (performance.now() < endMs) for (const address of addresses) await visit(page, address);
+  };
+  const stayOn = async (address: string) => {
+    await visit(page, address);
+    const beforeMs = await busyMs(session);
+    await Bun.sleep(seconds * 500);
+    return ((await busyMs(session)) - beforeMs) / (seconds / 2);
+  };
+
+  await navigateFor(WARM_UP_MS);
+  const before = await memoryRows(scene, "before");
+  const [startMs, bothMs, serverMs] = [performance.now(), await serversCpuMs(scene), (await askServer(false)).cpuMs];
+  const perSecond = (cpuMs: number) => (cpuMs * 1_000) / (performance.now() - startMs);
+  const costs = [
+    row("per second of changes, page", "ms CPU", await stayOn("nodes")),
+    row("per second of changes, overview page", "ms CPU", await stayOn("")),
+    row("per second of changes, console and API", "ms CPU", perSecond((await serversCpuMs(scene)) - bothMs)),
+    row("per second of changes, console", "ms CPU", perSecond((await askServer(false)).cpuMs - serverMs)),
+  ];
+  const after = await memoryRows(scene, "after");
+  await navigateFor(seconds * 500);
+  const navigated = await memoryRows(scene, "after navigating");
+  return [...costs, ...before.flatMap((first, index) => [first, after[index] ?? [], navigated[index] ?? []].flat())];
+}
+
+/** Measures after garbage collection, and always on the same page. */
+async function memoryRows({ page, session, askServer }: Scene, when: string): Promise<BenchRow[]> {
+  await visit(page, "nodes");
+  await Bun.sleep(SETTLE_MS);
+  await session.send("HeapProfiler.collectGarbage");
+  const metric = await readMetrics(session);
+  const { heapMb, residentMb } = await askServer(true);
+  return [
+    row(`page's memory ${when}`, "MB", metric("JSHeapUsedSize") / 1e6),
+    row(`page's DOM nodes ${when}`, "nodes", metric("Nodes")),
+    row(`console's heap ${when}`, "MB", heapMb),
+    row(`console's resident memory ${when}`, "MB", residentMb),
+  ];
+}
+
+/** This process runs the API. Its time also includes making the changes and driving the browser. */
+async function serversCpuMs({ askServer }: Scene): Promise<number> {
+  const { user, system } = process.cpuUsage();
+  return (user + system) / 1_000 + (await askServer(false)).cpuMs;
 }
 
 /** Returns the busy time of the page's main thread since it started. It excludes the machine's other work. */
 async function busyMs(session: CDPSession): Promise<number> {
-  const { metrics } = await session.send("Performance.getMetrics");
-  return (metrics.find(({ name }) => name === "TaskDuration")?.value ?? 0) * 1_000;
+  return (await readMetrics(session))("TaskDuration") * 1_000;
 }
 
-async function heapMb(session: CDPSession, page: Page): Promise<number> {
-  await session.send("HeapProfiler.collectGarbage");
-  return Number(await page.evaluate("performance.memory.usedJSHeapSize")) / 1e6;
+async function readMetrics(session: CDPSession): Promise<(name: string) => number> {
+  const { metrics } = await session.send("Performance.getMetrics");
+  return (wanted) => metrics.find(({ name }) => name === wanted)?.value ?? 0;
 }
