@@ -13,6 +13,7 @@ import type { ServerReport } from "./console-server.ts";
 
 /** The time allowed for a page to load its data and render. */
 const SETTLE_MS = 1_000;
+const HEAP_SAMPLES = 6;
 const WARM_UP_MS = 15_000;
 
 type Scene = {
@@ -146,7 +147,13 @@ async function memoryRows({ page, session, askServer }: Scene, when: string): Pr
   await Bun.sleep(SETTLE_MS);
   await session.send("HeapProfiler.collectGarbage");
   const metric = await readMetrics(session);
-  const { heapMb, residentMb } = await askServer(true);
+  // A poll that is in flight holds several megabytes, so take the smallest of a few samples.
+  let { heapMb, residentMb } = await askServer(true);
+  for (let sample = 1; sample < HEAP_SAMPLES; sample++) {
+    await Bun.sleep(SETTLE_MS / 2);
+    const next = await askServer(true);
+    if (next.heapMb < heapMb) ({ heapMb, residentMb } = next);
+  }
   return [
     row(`page's memory ${when}`, "MB", metric("JSHeapUsedSize") / 1e6),
     row(`page's DOM nodes ${when}`, "nodes", metric("Nodes")),

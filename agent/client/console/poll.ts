@@ -27,6 +27,8 @@ export type Poller<T> = {
   read(api: PollApi): Promise<T>;
   onResult(result: T): void;
   onFailure(reason: string): void;
+  /** Returns how many periods to wait after this result. @default 1 */
+  periodsAfter?(result: T): number;
 };
 
 /** Polls until `signal` aborts. No callback runs after that. */
@@ -37,19 +39,18 @@ export async function poll<T>(
   signal: AbortSignal,
 ): Promise<void> {
   while (!signal.aborted) {
-    const isOk = await pollOnce(api, poller, times, signal);
-    await sleep(isOk ? times.periodMs : times.retryMs, undefined, { signal }).catch(
-      () => undefined,
-    );
+    const pauseMs = await pollOnce(api, poller, times, signal);
+    await sleep(pauseMs, undefined, { signal }).catch(() => undefined);
   }
 }
 
+/** Returns the pause before the next poll. */
 async function pollOnce<T>(
   api: ClusterApi,
   poller: Poller<T>,
-  { stalledMs, timeoutMs }: PollTimes,
+  { periodMs, retryMs, stalledMs, timeoutMs }: PollTimes,
   signal: AbortSignal,
-): Promise<boolean> {
+): Promise<number> {
   const request = new AbortController();
   const abort = () => request.abort();
   const onSilence = () => poller.onFailure(`The manager at ${api.name} is not responding`);
@@ -72,13 +73,13 @@ async function pollOnce<T>(
   try {
     const result = await poller.read({ call });
     if (!signal.aborted) poller.onResult(result);
-    return true;
+    return periodMs * (poller.periodsAfter?.(result) ?? 1);
   } catch (error) {
-    if (signal.aborted) return false;
+    if (signal.aborted) return retryMs;
     if (request.signal.aborted) onSilence();
     else if (error instanceof ClusterError) poller.onFailure(error.message);
     else throw error;
-    return false;
+    return retryMs;
   } finally {
     for (const timer of timers) clearTimeout(timer);
     signal.removeEventListener("abort", abort);

@@ -16,6 +16,7 @@ import { createSessionReader } from "./session.ts";
 import { openShell, type Shell } from "./shell.ts";
 import { createWatch } from "./watch.ts";
 
+const PREFETCH_MS = 1_000;
 /** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 
@@ -62,6 +63,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.post("*", limit);
   pages.get("/", async (c) => {
     const session = await readSession();
+    // Fetch the cluster state while the browser loads its scripts.
+    setTimeout(watch.follow(() => undefined), PREFETCH_MS).unref();
     return c.html(ConsoleDocument({ session, styleNonce: guard.styleNonce }));
   });
   updateRoutes(pages, watch.follow);

@@ -6,6 +6,9 @@ import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./cluste
 import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
 import { poll, POLL_TIMES, type PollApi, type PollTimes } from "./poll.ts";
 
+/** After a changed overview, the pause grows with its size, which bounds the load on the manager and the network. */
+const TASKS_PER_PERIOD = 5_000;
+
 type Subscriber = (update: Update) => void;
 export type Watch = {
   /**
@@ -83,6 +86,7 @@ function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Poll
         publish({ ...(overview && changesOf(state, overview.parts)), cluster, failure: "" });
       },
       onFailure: (failure) => publish({ failure }),
+      periodsAfter: ([overview]) => Math.max(1, (overview?.parts.tasks.length ?? 0) / TASKS_PER_PERIOD),
     },
     times,
     abort.signal,
