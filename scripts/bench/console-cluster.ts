@@ -23,7 +23,12 @@ export async function fillLargeCluster(cluster: FakeCluster): Promise<string[]> 
   ports.use = async () =>
     ports.rows.nodes().map((node, index) => ({
       nodeId: node.id,
-      host: { cpus: (index % 20) / 10, memoryBytes: (index % 30) * 1e8, memoryLimitBytes: 4e9, space: { sizeBytes: 1e11, freeBytes: 5e10 } },
+      host: {
+        cpus: (index % 20) / 10,
+        memoryBytes: (index % 30) * 1e8,
+        memoryLimitBytes: 4e9,
+        space: { sizeBytes: 1e11, freeBytes: 5e10 },
+      },
       tasks: ports.rows
         .tasksByNode(node.id)
         .map(({ id }) => ({ taskId: id, cpus: 0.01, memoryBytes: 1e7 })),

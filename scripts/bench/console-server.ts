@@ -20,7 +20,12 @@ process.on("message", (shouldCollect) => {
   const heapMb = shouldCollect ? heapStats().heapSize / 1e6 : 0;
   collectingMs += cpuMs() - beforeMs;
   const residentMb = process.memoryUsage.rss() / 1e6;
-  process.send?.({ link, cpuMs: cpuMs() - collectingMs, heapMb, residentMb } satisfies ServerReport);
+  process.send?.({
+    link,
+    cpuMs: cpuMs() - collectingMs,
+    heapMb,
+    residentMb,
+  } satisfies ServerReport);
 });
 process.on("disconnect", () => process.exit());
 process.send?.({ link, cpuMs: cpuMs(), heapMb: 0, residentMb: 0 } satisfies ServerReport);

@@ -6,7 +6,10 @@
 import { join } from "node:path";
 import type { CDPSession, Page } from "playwright-core";
 import { startBrowser, visit } from "../../test/agent/client/console/browser.ts";
-import { type FakeCluster, startFakeCluster } from "../../test/agent/client/console/fake-cluster.ts";
+import {
+  type FakeCluster,
+  startFakeCluster,
+} from "../../test/agent/client/console/fake-cluster.ts";
 import type { BenchRow } from "../bench.ts";
 import { fillLargeCluster, readFromDisk, startChanges } from "./console-cluster.ts";
 import type { ServerReport } from "./console-server.ts";
@@ -25,16 +28,20 @@ type Scene = {
 export async function measureConsole(flags: readonly string[]): Promise<BenchRow[]> {
   const at = flags.indexOf("--seconds");
   const seconds = at === -1 ? 60 : Number(flags[at + 1]);
-  if (!(seconds > 0)) throw new Error(`--seconds must be a positive number, not "${flags[at + 1]}"`);
+  if (!(seconds > 0))
+    throw new Error(`--seconds must be a positive number, not "${flags[at + 1]}"`);
   await using cleanup = new AsyncDisposableStack();
   const cluster = startFakeCluster();
   cleanup.defer(() => cluster.stop());
   const taskIds = await fillLargeCluster(cluster);
   let reply = Promise.withResolvers<ServerReport>();
-  const server = Bun.spawn([process.execPath, join(import.meta.dir, "console-server.ts"), cluster.socket], {
-    ipc: (report: ServerReport) => reply.resolve(report),
-    onExit: () => reply.reject(new Error("The console's server exited")),
-  });
+  const server = Bun.spawn(
+    [process.execPath, join(import.meta.dir, "console-server.ts"), cluster.socket],
+    {
+      ipc: (report: ServerReport) => reply.resolve(report),
+      onExit: () => reply.reject(new Error("The console's server exited")),
+    },
+  );
   cleanup.defer(() => server.kill());
   const { link } = await reply.promise;
   const askServer = (shouldCollect: boolean) => {
@@ -86,7 +93,11 @@ function mainPages({ ports: { rows } }: FakeCluster): Map<string, string> {
 }
 
 /** Nothing has been requested yet: the browser's cache, the console's state and the manager's cache are empty. */
-async function measureFirstPage(scene: Scene, cluster: FakeCluster, link: string): Promise<BenchRow[]> {
+async function measureFirstPage(
+  scene: Scene,
+  cluster: FakeCluster,
+  link: string,
+): Promise<BenchRow[]> {
   const { page, session } = scene;
   const readFromMemory = readFromDisk(cluster);
   // The page's own clock starts with the navigation. The timer runs after the frame has been painted.
@@ -112,7 +123,11 @@ async function measureFirstPage(scene: Scene, cluster: FakeCluster, link: string
   return rows;
 }
 
-async function measureChanges(scene: Scene, addresses: readonly string[], seconds: number): Promise<BenchRow[]> {
+async function measureChanges(
+  scene: Scene,
+  addresses: readonly string[],
+  seconds: number,
+): Promise<BenchRow[]> {
   const { page, session, askServer } = scene;
   const navigateFor = async (ms: number) => {
     const endMs = performance.now() + ms;
@@ -127,18 +142,33 @@ async function measureChanges(scene: Scene, addresses: readonly string[], second
 
   await navigateFor(WARM_UP_MS);
   const before = await memoryRows(scene, "before");
-  const [startMs, bothMs, serverMs] = [performance.now(), await serversCpuMs(scene), (await askServer(false)).cpuMs];
+  const [startMs, bothMs, serverMs] = [
+    performance.now(),
+    await serversCpuMs(scene),
+    (await askServer(false)).cpuMs,
+  ];
   const perSecond = (cpuMs: number) => (cpuMs * 1_000) / (performance.now() - startMs);
   const costs = [
     row("per second of changes, page", "ms CPU", await stayOn("nodes")),
     row("per second of changes, overview page", "ms CPU", await stayOn("")),
-    row("per second of changes, console and API", "ms CPU", perSecond((await serversCpuMs(scene)) - bothMs)),
-    row("per second of changes, console", "ms CPU", perSecond((await askServer(false)).cpuMs - serverMs)),
+    row(
+      "per second of changes, console and API",
+      "ms CPU",
+      perSecond((await serversCpuMs(scene)) - bothMs),
+    ),
+    row(
+      "per second of changes, console",
+      "ms CPU",
+      perSecond((await askServer(false)).cpuMs - serverMs),
+    ),
   ];
   const after = await memoryRows(scene, "after");
   await navigateFor(seconds * 500);
   const navigated = await memoryRows(scene, "after navigating");
-  return [...costs, ...before.flatMap((first, index) => [first, after[index] ?? [], navigated[index] ?? []].flat())];
+  return [
+    ...costs,
+    ...before.flatMap((first, index) => [first, after[index] ?? [], navigated[index] ?? []].flat()),
+  ];
 }
 
 /** Measures after garbage collection, and always on the same page. */

@@ -64,7 +64,10 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.get("/", async (c) => {
     const session = await readSession();
     // Fetch the cluster state while the browser loads its scripts.
-    setTimeout(watch.follow(() => undefined), PREFETCH_MS).unref();
+    setTimeout(
+      watch.follow(() => undefined),
+      PREFETCH_MS,
+    ).unref();
     return c.html(ConsoleDocument({ session, styleNonce: guard.styleNonce }));
   });
   updateRoutes(pages, watch.follow);

@@ -86,7 +86,8 @@ function startPolling(api: ClusterApi, times: PollTimes, send: Subscriber): Poll
         publish({ ...(overview && changesOf(state, overview.parts)), cluster, failure: "" });
       },
       onFailure: (failure) => publish({ failure }),
-      periodsAfter: ([overview]) => Math.max(1, (overview?.parts.tasks.length ?? 0) / TASKS_PER_PERIOD),
+      periodsAfter: ([overview]) =>
+        Math.max(1, (overview?.parts.tasks.length ?? 0) / TASKS_PER_PERIOD),
     },
     times,
     abort.signal,

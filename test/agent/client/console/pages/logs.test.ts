@@ -94,6 +94,8 @@ describe.skipIf(browserObstacle() !== undefined)("the log viewer", () => {
     await endsWith("before");
     relay.set("down");
     await page.getByText("Reconnecting to the log").waitFor();
+    await page.locator(".disconnected").waitFor();
+    await endsWith("before");
     log.write("api2", "during");
     relay.set("up");
     await endsWith("during");
