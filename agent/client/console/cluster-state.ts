@@ -40,7 +40,7 @@ function applyChanges<T>(objects: Map<string, T>, changes: Record<string, T | nu
   }
 }
 
-/** Returns the health of a cluster that cannot be asked. The last alerts stay, because they are not known to be resolved. */
+/** Returns the health of an unreachable cluster. The last alerts stay, because they may still be firing. */
 export function unknownHealth(last: HealthReport | undefined, reason: string): HealthReport {
   return { alerts: last?.alerts ?? [], unknown: [{ kinds: [...ALERT_KINDS], reason }] };
 }

@@ -148,7 +148,7 @@ describe.skipIf(Bun.which("docker") === null)("over SSH (needs the docker comman
     expect(await events.stdout.text()).toContain("Image nginx:1.26 → nginx:1.27");
     expect(await events.exited).toBe(0);
     const top = run("top");
-    expect(await top.stdout.text()).toContain("orders is not running");
+    expect(await top.stdout.text()).toContain("edge-7 is down");
     expect(await top.exited).toBe(0);
     const ui = run("ui");
     await ui.stdout.getReader().read();
