@@ -33,7 +33,7 @@ export type MonitorDeps = CacheDeps & {
   localNode(): { leaderLostMs?: number };
   clusterStatus(): Promise<RaftStatus>;
   managers(): Promise<{ nodeId: string; status?: ManagerStatus }[]>;
-  use(request: Record<never, never>): Promise<NodeUsage[]>;
+  use(request: { nodeId?: string }): Promise<NodeUsage[]>;
   reportBug(where: string, error: unknown): void;
   nowMs(): number;
 };
