@@ -34,7 +34,7 @@ export type OperationInfo = {
   Service?: string;
   /** The volumes that a move or deletion affects, or the new volume of a restore. */
   Volumes?: string[];
-  /** The user who started the operation. Absent for a scheduled one. */
+  /** The user who started the operation. Absent if a schedule started it. */
   By?: string;
   /** Set once a user has cancelled the operation, which may still be cleaning up. */
   IsCancelled?: true;
@@ -87,7 +87,7 @@ export type ServiceBackupInfo = {
   Volumes: string[];
   NextRun?: string;
   LastSuccess?: string;
-  /** The latest failed backup among the retained operations. A later backup may have succeeded. */
+  /** The latest retained backup that failed without being cancelled. A later backup may have succeeded. */
   LastFailure?: { Time: string; Message: string };
 };
 

@@ -35,7 +35,7 @@ export function listBackups(view: ClusterView): ServiceBackupInfo[] {
       backedUpVolumes(service, slot, view.node(volume.nodeId)).includes(volume.name) ? volume : [],
     );
     const runs = runsByService.get(id) ?? [];
-    const failure = runs.findLast(({ state }) => state === "failed");
+    const failure = runs.findLast(({ state, isCancelled }) => state === "failed" && !isCancelled);
     // Operations are reaped. The volumes then still have the times of their backups, of which the oldest covers all.
     const times = volumes.flatMap(({ lastBackup }) => lastBackup?.atMs ?? []);
     const recordedMs =

@@ -37,8 +37,6 @@ import { ApiTime, Links, None, ServiceWithStatus, StackLink } from "../widgets/r
 import { BackUpButton, hasFailed, SnapshotsCard } from "../widgets/snapshots.tsx";
 
 const POLL_MS = 10_000;
-/** A scheduled backup starts within seconds, unless the previous one is still running or there is no leader. */
-const OVERDUE_MS = 60_000;
 const PARENT = { title: "Backups", to: href("backups") };
 
 const MODES: Record<ServiceBackupInfo["Mode"], string> = {
@@ -47,12 +45,19 @@ const MODES: Record<ServiceBackupInfo["Mode"], string> = {
   dump: "Output of the dump command",
 };
 
-function backupStatus(backup: ServiceBackupInfo): Status {
-  const { LastFailure, LastSuccess, NextRun } = backup;
+/** Returns the IDs of the services whose backups have an alert, so that this page agrees with the alerts page. */
+function overdueIds(): Set<string> {
+  const alerts = store.health?.alerts.flatMap((alert) => [alert, ...alert.consequences]) ?? [];
+  return new Set(
+    alerts.filter(({ kind }) => kind === "backup-overdue").map(({ subject }) => subject.id),
+  );
+}
+
+function backupStatus(backup: ServiceBackupInfo, overdue: ReadonlySet<string>): Status {
+  const { ServiceID, LastFailure, LastSuccess } = backup;
   if (hasFailed(backup))
-    return { level: "critical", label: "Failed", detail: LastFailure?.Message ?? "" };
-  if (NextRun !== undefined && Date.now() - Date.parse(NextRun) > OVERDUE_MS)
-    return { level: "warning", label: "Overdue" };
+    return { level: "warning", label: "Failed", detail: LastFailure?.Message ?? "" };
+  if (overdue.has(ServiceID)) return { level: "warning", label: "Overdue" };
   return LastSuccess === undefined
     ? { level: "warning", label: "No backup yet" }
     : { level: "healthy", label: "Backed up" };
@@ -94,13 +99,14 @@ export function BackupsPage() {
 }
 
 function BackupTable({ rows }: { rows: ServiceBackupInfo[] }) {
+  const overdue = overdueIds();
   return (
     <Table
       label="backups"
       rows={rows}
       id={({ ServiceID }) => ServiceID}
       search={(row) =>
-        `${row.Service} ${row.Repository} ${backupStatus(row).label} ${row.Volumes.join(" ")}`
+        `${row.Service} ${row.Repository} ${backupStatus(row, overdue).label} ${row.Volumes.join(" ")}`
       }
       sortBy="Service"
       empty={
@@ -117,11 +123,12 @@ function BackupTable({ rows }: { rows: ServiceBackupInfo[] }) {
         },
         {
           title: "Status",
-          value: (row) => statusRank(backupStatus(row)),
-          cell: (row) => <Badge {...backupStatus(row)} />,
+          value: (row) => statusRank(backupStatus(row, overdue)),
+          cell: (row) => <Badge {...backupStatus(row, overdue)} />,
         },
         {
           title: "Last success",
+          isMinor: true,
           value: ({ LastSuccess }) => LastSuccess,
           cell: ({ LastSuccess }) => <ApiTime time={LastSuccess} none="Never" />,
         },
@@ -223,7 +230,7 @@ export function ServiceBackupsPage({ name }: { name: string }) {
     <Page
       title={name}
       parents={[PARENT]}
-      status={backupStatus(backup)}
+      status={backupStatus(backup, overdueIds())}
       actions={<BackUpButton subject={name} backup={backup} />}
     >
       <RunningOperations operations={operations} />

@@ -87,6 +87,7 @@ export function DataPage({ kind }: { kind: DataKind }) {
   const columns: Column<DataObject>[] = [
     {
       title: "Name",
+      type: "text",
       value: ({ name }) => name,
       cell: ({ id, name }) => (kind === "config" ? <a href={href("configs", id)}>{name}</a> : name),
     },
@@ -98,6 +99,7 @@ export function DataPage({ kind }: { kind: DataKind }) {
     {
       title: "Used by",
       type: "text",
+      isMinor: true,
       cell: ({ users }) => <Links links={users.map(serviceLink)} />,
     },
     {
@@ -319,7 +321,6 @@ export function ConfigPage({ id }: { id: string }) {
             ["Stack", <StackLink name={config.stack} />],
             ["Size", sizeText(config.sizeBytes ?? 0)],
             ["Created", <Time atMs={config.createdAtMs} />],
-            ["ID", <code>{config.id}</code>],
           ]}
         />
       </Card>

@@ -14,7 +14,6 @@ import {
   ActionButton,
   Badge,
   Card,
-  Code,
   Empty,
   Facts,
   Loaded,
@@ -111,7 +110,7 @@ export function RoutesPage({ tab }: { tab: string }) {
               </Card>
             ),
           },
-          { id: "ports", title: "Published ports", show: () => <Ports /> },
+          { id: "ports", title: "Ports", show: () => <Ports /> },
         ]}
       />
     </Page>
@@ -141,7 +140,9 @@ function Disabled() {
         Ingress routes HTTP and HTTPS requests to services by hostname, and obtains their
         certificates. An admin enables it with:
       </p>
-      <Code label="Command" text="shoal ingress enable --acme-email ops@example.com" />
+      <p>
+        <code>shoal ingress enable --acme-email ops@example.com</code>
+      </p>
       <p>
         See <code>shoal help ingress</code>.
       </p>
@@ -195,15 +196,24 @@ function RouteTable({
         columns={[
           {
             title: "Route",
+            type: "text",
             value: ({ Host, Path }) => `${Host}${Path}`,
-            cell: ({ URL, Host }) =>
-              Host.startsWith("*") ? (
-                URL
-              ) : (
-                <a href={URL} target="_blank" rel="noreferrer">
-                  {URL}
-                </a>
-              ),
+            cell: ({ URL, Host, Problems }) => (
+              <>
+                {Host.startsWith("*") ? (
+                  URL
+                ) : (
+                  <a href={URL} target="_blank" rel="noreferrer">
+                    {URL}
+                  </a>
+                )}
+                {(Enabled ? Problems : []).map((text) => (
+                  <p key={text} class="problem">
+                    {text}
+                  </p>
+                ))}
+              </>
+            ),
           },
           {
             title: "Status",
@@ -226,16 +236,6 @@ function RouteTable({
             isMinor: true,
             value: ({ Certificate }) => Certificate?.ExpiresAt,
             cell: (row) => <RouteCertificate route={row} issuer={issuers.get(row.Host)} />,
-          },
-          {
-            title: "Problem",
-            type: "text",
-            cell: ({ Problems }) =>
-              Enabled && Problems.length > 0 ? (
-                Problems.map((text) => <p key={text}>{text}</p>)
-              ) : (
-                <None />
-              ),
           },
         ]}
       />
@@ -308,7 +308,17 @@ function Certificates({
           </Empty>
         }
         columns={[
-          { title: "Name", value: ({ Name }) => Name },
+          {
+            title: "Name",
+            type: "text",
+            value: ({ Name }) => Name,
+            cell: ({ Name, Problem }) => (
+              <>
+                {Name}
+                <p class="problem">{Problem}</p>
+              </>
+            ),
+          },
           {
             title: "Status",
             value: (row) => statusRank(certificateStatus(row)),
@@ -316,7 +326,6 @@ function Certificates({
           },
           {
             title: "Issuer",
-            type: "text",
             isMinor: true,
             value: ({ Issuer }) => Issuer,
             cell: ({ Issuer, Source }) => (
@@ -343,11 +352,15 @@ function Certificates({
           },
           {
             title: "Used by",
-            type: "text",
             isMinor: true,
-            cell: ({ UsedBy }) => <Links links={UsedBy.map((title) => ({ title }))} />,
+            value: ({ UsedBy }) => UsedBy.length,
+            cell: ({ UsedBy }) =>
+              UsedBy.length === 0 ? (
+                <None text="Unused" />
+              ) : (
+                <span title={UsedBy.join(", ")}>{count(UsedBy.length, "hostname")}</span>
+              ),
           },
-          { title: "Problem", type: "text", cell: ({ Problem }) => Problem ?? <None /> },
           {
             title: "Actions",
             type: "actions",

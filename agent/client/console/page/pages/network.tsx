@@ -117,6 +117,7 @@ function NetworkTable({ rows }: { rows: Row[] }) {
         },
         {
           title: "Addresses",
+          isMinor: true,
           value: usedShare,
           cell: (row) => (
             <Meter
@@ -231,11 +232,15 @@ function Findings({
             },
             { title: "Check", isMinor: true, value: ({ check }) => check },
             {
-              title: "Problem",
+              title: "Problem and fix",
               type: "text",
-              cell: ({ about, seen }) => (seen.includes(about) ? seen : `${about}: ${seen}`),
+              cell: ({ about, seen, fix }) => (
+                <>
+                  {seen.includes(about) ? seen : `${about}: ${seen}`}
+                  <p class="quiet">{fix}</p>
+                </>
+              ),
             },
-            { title: "Fix", type: "text", cell: ({ fix }) => fix ?? <None /> },
           ]}
         />
       )}

@@ -165,7 +165,17 @@ export function OperationsCard({ operations }: { operations: Operations }) {
               </Empty>
             }
             columns={[
-              { title: "Operation", value: ({ Title }) => capitalize(Title) },
+              {
+                title: "Operation",
+                type: "text",
+                value: ({ Title }) => Title,
+                cell: (row) => (
+                  <>
+                    {capitalize(row.Title)}
+                    <p class="quiet">{operationStatusText(row)}</p>
+                  </>
+                ),
+              },
               {
                 title: "Status",
                 value: (row) => statusRank(operationStatus(row)),
@@ -173,6 +183,7 @@ export function OperationsCard({ operations }: { operations: Operations }) {
               },
               {
                 title: "Started",
+                isMinor: true,
                 value: ({ CreatedAt }) => CreatedAt,
                 cell: ({ CreatedAt }) => <ApiTime time={CreatedAt} />,
               },
@@ -189,7 +200,6 @@ export function OperationsCard({ operations }: { operations: Operations }) {
                 value: ({ By }) => By,
                 cell: ({ By }) => By ?? <None />,
               },
-              { title: "Message", type: "text", cell: operationStatusText },
             ]}
           />
         )}

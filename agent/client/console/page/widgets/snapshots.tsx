@@ -108,7 +108,12 @@ export function SnapshotsCard({ subject, state }: { subject: string; state: stri
               <Empty title="No snapshots">The repository has no snapshot of {subject} yet.</Empty>
             }
             columns={[
-              { title: "Snapshot", type: "code", value: ({ ID }) => shortId(ID) },
+              {
+                title: "Snapshot",
+                isMinor: true,
+                value: ({ ID }) => ID,
+                cell: ({ ID }) => <code>{shortId(ID)}</code>,
+              },
               {
                 title: "Taken",
                 value: ({ Time: time }) => Date.parse(time),

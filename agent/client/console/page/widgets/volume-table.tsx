@@ -77,6 +77,7 @@ export function VolumeTable(props: { list: VolumeList; isOneVolume?: boolean; em
   ];
   const name: Column<VolumeInfo> = {
     title: "Name",
+    type: "text",
     value: ({ Name }) => Name,
     cell: ({ Name }) => <a href={href("volume", Name)}>{Name}</a>,
   };
