@@ -97,6 +97,8 @@ describe.skipIf(obstacle !== undefined)(`service pages (${obstacle ?? "chromium"
       Labels: { "shoal.schedule": "0 3 * * *", "shoal.schedule.timezone": "Europe/Berlin" },
     });
     for (const Name of ["cart", "spare"]) await cluster.createService({ Name });
+    // The health model compares this clock with the times of the tasks.
+    cluster.ports.nowMs = () => Date.now();
     cluster.log.splice(0, 9, "connecting", "Error: no database");
     front = startFront(cluster);
     shown = await startConsole({ api: front.api, port: 0, isReadOnly: false });
