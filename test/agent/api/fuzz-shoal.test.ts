@@ -297,6 +297,7 @@ const hostile: (() => Call)[] = [
   () => ({ method: "GET", path: `${STACK}/revisions/${pick(BAD_NUMBERS)}` }),
   () => ({ method: pick(["POST", "PATCH", "LOCK"]), path: STACK, body: asJson(GOOD_REQUEST) }),
   () => ({ method: "GET", path: `/shoal/v1/services/${oddName()}/slots` }),
+  () => ({ method: "GET", path: `/shoal/v1/services/${oddName()}/runs` }),
   () => ({
     method: "POST",
     path: "/shoal/v1/services/db/slots/1",

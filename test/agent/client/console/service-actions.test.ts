@@ -1,6 +1,6 @@
 /** Tests the server's part of the service pages against the real API over an in-memory store. */
 import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
-import { MASK } from "../../../../agent/client/console/credentials.ts";
+import { MASK } from "../../../../agent/specs/mask-credentials.ts";
 import type { ServiceAction } from "../../../../agent/client/console/messages/services.ts";
 import { act } from "../../../../agent/client/console/server/act.ts";
 import {
@@ -28,6 +28,11 @@ afterAll(async () => {
 });
 
 const run = (action: ServiceAction) => act(front.api, action);
+const errorOf = (action: ServiceAction) =>
+  run(action).then(
+    () => "allowed",
+    (error: Error) => error.message,
+  );
 const templateOf = (id: string) => cluster.service(id).spec.TaskTemplate;
 const AUTH = { "X-Registry-Auth": btoa('{"username":"ci","password":"pw"}') };
 let serial = 0;
@@ -74,7 +79,7 @@ test.each(["", "a b", "UPPER", "../../swarm", "web:1?x=#"])(
   "rejects the image %p",
   async (image) => {
     const service = await create();
-    await expect(run({ do: "image", service, image })).rejects.toThrow(
+    expect(await errorOf({ do: "image", service, image })).toMatch(
       /^(Invalid request: image|ContainerSpec: .* is not a valid)/,
     );
     expect(templateOf(service).ContainerSpec.Image).toBe("busybox:latest");
@@ -102,10 +107,8 @@ test("an action on an outdated version changes nothing", async () => {
   const { version } = await readServiceDetails(front.api, service);
   await run({ do: "environment", service, version, variables: ["A=first"] });
   const message = "someone else has updated";
-  await expect(run({ do: "environment", service, version, variables: [] })).rejects.toThrow(
-    message,
-  );
-  await expect(run({ do: "undo", service, version })).rejects.toThrow(message);
+  expect(await errorOf({ do: "environment", service, version, variables: [] })).toMatch(message);
+  expect(await errorOf({ do: "undo", service, version })).toMatch(message);
   expect(templateOf(service).ContainerSpec.Env).toEqual(["A=first"]);
 });
 
@@ -116,10 +119,7 @@ test("each action needs the role that its button asks for", async () => {
     await run({ do: "scale", service, replicas: 3 });
     front.caller = { name: "erin", access };
     const check = async (needed: "run" | "steer", action: ServiceAction) => {
-      const outcome = await run(action).then(
-        () => "allowed",
-        (error: Error) => error.message.split(":")[0],
-      );
+      const [outcome] = (await errorOf(action)).split(":");
       expect(`${access} ${action.do}: ${outcome}`).toBe(
         `${access} ${action.do}: ${isAtLeast(access, needed) ? "allowed" : "Permission denied"}`,
       );

@@ -3,7 +3,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test } from "bun:test
 import type { Browser, Page } from "playwright-core";
 import { startApiProxy } from "../../../../../agent/api/proxy/listener.ts";
 import { type ClusterApi, createClusterApi } from "../../../../../agent/client/api-client.ts";
-import { MASK } from "../../../../../agent/client/console/credentials.ts";
+import { MASK } from "../../../../../agent/specs/mask-credentials.ts";
 import { type Console, startConsole } from "../../../../../agent/client/console/serve.ts";
 import type { Task } from "../../../../../core/objects/task.ts";
 import {

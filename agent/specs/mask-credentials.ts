@@ -9,7 +9,7 @@ const CREDENTIAL_NAME =
 /** A name such as `DB_PASSWORD_FILE` holds the location of a credential. */
 const LOCATION_NAME = /[_.-](?:file|path|dir)$/i;
 const CREDENTIAL_FLAG = /^--?[\w-]{0,40}(?:pass|password|secret|token|key)$/i;
-/** The first group of each pattern is the text before the credential. Repetitions are bounded to keep the cost linear. */
+/** The first group of a pattern is the text before the credential. Bounded repetitions keep the cost linear. */
 const EMBEDDED = [
   /(:\/\/[^\s/:@]{0,128}:)\S{1,256}(?=@)/g,
   /((?:pass|passwd|password|pwd|secret|token|key)["']?[=:] ?)(?:"[^"]{0,512}"|'[^']{0,512}'|[^\s&;]+)/gi,

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { MASK, maskSpec, maskValue } from "../../../../agent/client/console/credentials.ts";
+import { MASK, maskSpec, maskValue } from "../../../agent/specs/mask-credentials.ts";
 
 test.each([
   ["DB_PASSWORD", "a b", MASK],
