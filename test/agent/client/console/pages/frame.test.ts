@@ -76,6 +76,8 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     const { page, problems } = await openPage(browser, shown.link());
     await page.keyboard.press("1");
     const alert = page.getByRole("article", { name: "orders" });
+    await alert.waitFor();
+    for (const details of await alert.getByRole("button", { expanded: false }).all()) await details.click();
     await alert.getByText("Error: no database").waitFor();
     expect(await accessibilityViolations(page)).toEqual([]);
     await alert.getByRole("link", { name: "Open failed task" }).press("Enter");
@@ -114,6 +116,7 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     const page = await (await browser.newContext()).newPage();
     const requests: string[] = [];
     page.on("request", (request) => void requests.push(request.url()));
+    page.on("websocket", (socket) => void requests.push(socket.url()));
     await page.clock.install();
     await page.goto(shown.link());
     await page.getByText("CPUs used").waitFor();
