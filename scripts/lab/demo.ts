@@ -35,12 +35,9 @@ export async function formDemoCluster(lab: Lab, ...roles: ("manager" | "worker")
     ...lab.hosts.map((host) => importImage(host, path, ["guestbook", "postgres", "redis"])),
   ]);
   await formSwarm(lab, ...roles);
-  await lab
-    .host(1)
-    .run([
-      ...["shoal", "ingress", "enable", "--image", PROXY_IMAGE, "--acme-email", "ops@example.test"],
-      ...["--acme-directory", pebble.directoryUrl, "--acme-ca", pebble.directoryCaPath],
-    ]);
+  const enable = ["shoal", "ingress", "enable", `--image=${PROXY_IMAGE}`];
+  const acme = [`--acme-directory=${pebble.directoryUrl}`, `--acme-ca=${pebble.directoryCaPath}`];
+  await lab.host(1).run([...enable, "--acme-email=ops@example.test", ...acme]);
 }
 
 /** Deploys the application as the stack `name`, and waits until it responds at `https://NAME.example.test`. */
@@ -59,12 +56,10 @@ export async function deployGuestbook(lab: Lab, name = "guestbook"): Promise<Gue
   const flags = ["--resolve-image", "never", "--stable", "1", "-c", join(dir, "compose.yaml")];
   await lab.host(1).run(["shoal", "stack", "deploy", name, ...flags], { timeoutMs: LONG_HANG_MS });
 
+  const trust = ["--noproxy", "*", "--cacert", join(lab.dir, "pebble/root.pem")];
+  const resolve = ["--resolve", `${domain}:443:${lab.host(1).address}`];
   const request = (path: string, ...more: string[]) =>
-    lab.client.curl(
-      `https://${domain}${path}`,
-      ...["--noproxy", "*", "--cacert", join(lab.dir, "pebble/root.pem")],
-      ...["--resolve", `${domain}:443:${lab.host(1).address}`, ...more],
-    );
+    lab.client.curl(`https://${domain}${path}`, ...trust, ...resolve, ...more);
   await waitFor(`https://${domain}`, () => request("/"), { intervalMs: 500 });
   return { dir, read: (path = "/") => request(path), add: (entry) => request("/", "-d", entry) };
 }

@@ -1,11 +1,18 @@
 /** `shoal ui` in a real browser on one host, showing services that run on another host. */
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Browser, Page } from "playwright-core";
+import {
+  act,
+  goTo,
+  openConsole,
+  type OpenConsole,
+  rows,
+  startLabBrowser,
+  submit,
+} from "../../scripts/lab/console.ts";
 import { DEFAULT_BINARY } from "../../scripts/lab/lab.ts";
-import { browserObstacle, openPage, startBrowser } from "../agent/client/console/browser.ts";
+import { browserObstacle } from "../agent/client/console/browser.ts";
 import { fullTest } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 
@@ -13,32 +20,15 @@ const obstacle = browserObstacle();
 const words = (text: string) => text.split(" ");
 let lab: Lab;
 let browser: Browser | undefined;
+let ui: OpenConsole | undefined;
 let page: Page;
 let problems: string[] = [];
 /** The time before the first change, in Unix seconds. */
 let beforeS = 0;
-let served: Bun.Subprocess<"ignore", "pipe", "inherit"> | undefined;
-const dir = mkdtempSync(join(tmpdir(), "shoal-browser-"));
 
-/** Starts `shoal ui` and a browser in h2's network namespace, like a user logged in to that host. */
-async function openConsole(): Promise<void> {
-  const host = lab.host(2);
-  served = Bun.spawn(host.enter([DEFAULT_BINARY, "ui"]), {
-    stdin: "ignore",
-    stdout: "pipe",
-    stderr: "inherit",
-  });
-  let said = "";
-  const reader = served.stdout.pipeThrough(new TextDecoderStream()).getReader();
-  while (!said.includes("\n")) said += (await reader.read()).value ?? "";
-  reader.releaseLock();
-  const quoted = host.enter(["chromium"]).map((word) => `'${word.replaceAll("'", "'\\''")}'`);
-  const command = join(dir, "chromium");
-  writeFileSync(command, `#!/bin/sh\nexec ${quoted.join(" ")} "$@"\n`);
-  chmodSync(command, 0o755);
-  browser = await startBrowser(command);
-  ({ page, problems } = await openPage(browser, said.split("\n")[0] ?? ""));
-}
+const main = () => page.locator("main");
+const tab = (name: string) =>
+  page.getByRole("navigation", { name: "Tabs" }).getByRole("link", { name }).click();
 
 describeLab(
   "the console",
@@ -59,25 +49,26 @@ describeLab(
       await create("orders", "lab:latest", "sh", "-c", "echo no database; sleep 2; exit 3");
       const limits = ["--limit-cpu", "0.1", "--limit-memory", "64M"];
       await create("busy", ...limits, "lab:latest", "sh", "-c", "while :; do :; done");
-      await openConsole();
+      browser = await startLabBrowser(lab);
+      // The console uses the API of h2, a follower.
+      const socket = lab.host(2).agentSocket();
+      ui = await openConsole(browser, lab.client.enter([DEFAULT_BINARY, "ui", "--socket", socket]));
+      ({ page, problems } = ui);
     });
     afterAll(async () => {
+      await ui?.close();
       await browser?.close();
-      served?.kill();
-      await served?.exited;
-      rmSync(dir, { recursive: true, force: true });
     });
 
     test("reports a service that fails on another host, with its last log lines", async () => {
-      const need = page.locator(".needs > li").filter({ hasText: "orders" });
-      await need.getByText("no database").first().waitFor({ timeout: 120_000 });
-      expect(await need.innerText()).toContain("on h3: task: non-zero exit (3)");
+      await page.keyboard.press("1");
+      const alert = page.getByRole("article", { name: "orders is in a crash loop" });
+      await alert.getByText("no database").first().waitFor();
+      expect(await alert.innerText()).toMatch(/h3.*non-zero exit \(3\)/);
     });
 
     test("opens a shell in a task on another host", async () => {
-      await page.keyboard.press("3");
-      await page.getByRole("link", { name: "web" }).click();
-      await page.getByRole("link", { name: "web.1" }).click();
+      await goTo(page, "Services", "web", "Tasks", "web.1", "Shell");
       await page.getByRole("button", { name: "Open a shell" }).click();
       await page.locator(".xterm").waitFor();
       await page.keyboard.type("echo $((6*7)) > /tmp/answer; stty size; exit 4\n");
@@ -89,20 +80,16 @@ describeLab(
 
     test("scales, updates and rolls back a service", async () => {
       beforeS = Math.floor(Date.now() / 1_000);
-      await page.getByRole("link", { name: "web", exact: true }).click();
-      await page.getByLabel("Tasks").fill("3");
-      await page.getByRole("button", { name: "Scale" }).click();
-      await page.getByRole("button", { name: "Scale" }).click();
-      await page.getByText("3 of 3").first().waitFor({ timeout: 120_000 });
-      await page.getByLabel("Image").fill("lab:2");
-      await page.getByRole("button", { name: "Update" }).click();
-      await page.getByRole("button", { name: "Update" }).click();
+      await goTo(page, "Services", "web", "Tasks");
+      await act(main(), "Scale", { Replicas: "3" });
+      await rows(page, "Running").nth(2).waitFor();
+      await act(main(), "Change image", { Image: "lab:2" });
       const image = () =>
         lab.host(1).docker(...words("service ls --filter name=web --format {{.Image}}"));
       await waitFor("the new image", async () => (await image()).trim() === "lab:2");
-      for (let step = 0; step < 2; step++) {
-        await page.getByRole("button", { name: "Roll back" }).click();
-      }
+      await tab("History");
+      await rows(page, "lab:2").first().waitFor();
+      await act(main(), "Roll back");
       await waitFor("the old image", async () => (await image()).trim() === "lab:latest");
     });
 
@@ -119,19 +106,17 @@ describeLab(
     });
 
     test("previews and deploys a Compose file", async () => {
-      await page.keyboard.press("3");
-      await page.getByRole("link", { name: "Deploy a stack" }).click();
-      await page.getByLabel("Name", { exact: true }).fill("echo");
+      await goTo(page, "Stacks", "Deploy a stack");
+      await page.getByLabel("Stack name").fill("echo");
       const command = "nc -ll -p 80 -e cat";
       await page
-        .getByLabel("Compose file")
+        .locator(".cm-content")
         .fill(`services: {cat: {image: "lab:latest", command: "${command}", ports: ["8080:80"]}}`);
-      await page.getByRole("button", { name: "Preview changes" }).click();
-      await page.getByText("create service echo_cat").waitFor();
-      await page.getByRole("button", { name: "Deploy" }).click();
-      await page.getByRole("button", { name: "Deploy" }).click();
-      await page.getByRole("heading", { name: "Stack echo" }).waitFor();
-      await page.getByText("1 of 1").waitFor({ timeout: 120_000 });
+      await page.getByRole("button", { name: "Review changes" }).click();
+      await page.getByRole("dialog").getByText("service echo_cat").waitFor();
+      await submit(page.getByRole("dialog"));
+      await page.getByRole("heading", { name: "echo", exact: true }).waitFor();
+      await rows(page, "echo_cat").getByText("Running").waitFor();
     });
 
     test("shows a connection's entry host and the task that serves it", async () => {
@@ -142,7 +127,7 @@ describeLab(
       const { value } = await talk.stdout.getReader().read();
       expect(new TextDecoder().decode(value)).toBe("hello\n");
       await page.keyboard.press("6");
-      await page.getByText("h2 → echo_cat.1 1").waitFor();
+      await page.getByText("h2 → echo_cat.1 (1)").waitFor();
       await page
         .getByText(/^\d+ of \d+ free$/)
         .first()
@@ -150,9 +135,11 @@ describeLab(
       const output = join(lab.dir, "cluster.backup");
       await lab.host(1).run([DEFAULT_BINARY, "backup", "--output", output]);
       await page.keyboard.press("4");
-      await page.getByText(/^(?:now|\d+ s|\d+ min) ago$/).waitFor();
       await page
-        .getByText(/GB free/)
+        .locator(".facts > div")
+        .filter({ hasText: /Last cluster backup.*(?:now|ago)/ })
+        .waitFor();
+      await rows(page, /\d [GT]i?B/)
         .nth(1)
         .waitFor();
       talk.kill();
@@ -161,34 +148,41 @@ describeLab(
     });
 
     test("shows current and past resource usage of a remote task and its host", async () => {
-      await page.keyboard.press("3");
-      await page.getByRole("link", { name: "busy" }).click();
-      await page.getByRole("link", { name: "busy.1" }).click();
+      await goTo(page, "Services", "busy", "Tasks", "busy.1");
+      await page.getByRole("heading", { name: "busy.1" }).waitFor();
+      await tab("Metrics");
       const figure = (name: string) => page.locator("figure").filter({ hasText: name });
       await figure("Memory").getByText("of 64 MiB").waitFor();
-      // The task is limited to 0.1 CPU, and the figure is a percentage of all the host's CPUs.
-      const share = async () => Number.parseFloat(await figure("CPU").locator("b").innerText());
+      // The task is limited to 0.1 CPU, and the chart shows a percentage of one CPU.
+      const share = async () =>
+        Number.parseFloat(await figure("CPU").locator(".chart-legend b").innerText());
       await waitFor("the task's use", async () => (await share()) > 0);
       expect(await share()).toBeLessThan(20);
-      await page.getByRole("link", { name: "h3" }).click();
-      await figure("Disk").getByText("% full").waitFor();
-      await page.getByText(/% CPU/).first().waitFor();
-      await figure("Network").locator("path.line").waitFor({ state: "attached", timeout: 200_000 });
-      await page.keyboard.press("2");
-      await page.getByRole("link", { name: /^h3: .* CPU \d/ }).waitFor();
+      await goTo(page, "Nodes");
+      await rows(page, "h3").filter({ hasText: /\d ?%/ }).getByRole("link", { name: "h3" }).click();
+      await rows(page, /^Disk.*\d ?%/).waitFor();
+      await tab("Tasks");
+      await rows(page, /busy\.1.*\d ?%/).waitFor();
+      await tab("Metrics");
+      await figure("Network")
+        .getByRole("img", { name: /Received and sent: \d/ })
+        .waitFor();
+      await figure("Network").locator("canvas").waitFor();
       expect(problems).toEqual([]);
     });
 
-    fullTest("shows a host that has died", async () => {
-      await page.keyboard.press("Escape");
-      await page.keyboard.press("1");
+    fullTest("shows a dead node as the root cause, and its tasks as unknown", async () => {
+      await goTo(page, "Nodes", "h3", "Tasks");
+      await rows(page, "busy.1").getByText("Running").waitFor();
       await lab.host(3).cutOff();
-      const beganMs = performance.now();
-      await page.getByText(/h3 is (?:disconnected|down)/).waitFor({ timeout: 120_000 });
-      console.log(
-        `A dead host is on the first page after ${Math.round(performance.now() - beganMs)} ms`,
-      );
+      await rows(page, "busy.1").getByText("Unknown", { exact: true }).waitFor();
+      expect(await rows(page, /./).getByText("Running", { exact: true }).count()).toBe(0);
+      await goTo(page, "Alerts");
+      const first = page.getByRole("article").first();
+      await first.getByRole("heading", { name: /h3 is (?:disconnected|down)/ }).waitFor();
+      await first.locator(".consequences").getByRole("link", { name: /busy/ }).waitFor();
       await lab.host(3).reconnect();
+      await page.getByRole("article", { name: /^h3 is/ }).waitFor({ state: "detached" });
     });
   },
 );

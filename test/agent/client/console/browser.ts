@@ -54,7 +54,7 @@ export async function visit(page: Page, address: string): Promise<void> {
 /** Runs axe-core on the page, and returns its serious and critical violations. */
 export async function accessibilityViolations(page: Page): Promise<string[]> {
   // The debugger evaluates the script, because the Content-Security-Policy rejects a script element.
-  await page.evaluate(`window.axe || (() => { ${axe.source} })(); 0`);
+  if (await page.evaluate("!window.axe")) await page.evaluate(`(() => { ${axe.source} })(); 0`);
   const { violations } = await page.evaluate<axe.AxeResults>(
     `axe.run({ resultTypes: ["violations"], preload: false })`,
   );
