@@ -1,7 +1,8 @@
 /** The server's part of the volume, secret, config, route and network pages. */
 import { z } from "zod";
-import { ClusterError } from "../../../../core/errors.ts";
+import { ClusterError, reasonOf } from "../../../../core/errors.ts";
 import { STACK_LABEL } from "../../../../core/objects/stack.ts";
+import { NO_REPOSITORY_MESSAGE } from "../../../backups/repository.ts";
 import type { ClusterBackupInfo } from "../../../specs/volumes.ts";
 import type { ClusterApi } from "../../api-client.ts";
 import {
@@ -26,6 +27,7 @@ const CLUSTER_BACKUP_PATH = "/shoal/v1/cluster-backup";
 /** A name or ID that becomes part of a path, in which ".." would select another route. */
 const refField = z.string().regex(/^\w[\w.-]{0,254}$/, "expected a name or ID");
 const kindField = z.enum(["secret", "config"]);
+const snapshotFields = { subject: refField, isNew: z.enum(["true", "false"]).optional() };
 const restoreFields = { subject: refField, snapshot: refField.optional() };
 
 export const RESOURCES: Area<ResourceAction> = {
@@ -52,7 +54,13 @@ export const RESOURCES: Area<ResourceAction> = {
     );
     get("/backups", {}, () => readRecent(api, "/shoal/v1/backups", "back up volumes"));
     get("/backups/cluster", {}, () => readClusterBackup(api));
-    get("/backups/snapshots", { subject: refField }, ({ subject }) => fetchSnapshots(api, subject));
+    get("/backups/snapshots", snapshotFields, ({ subject, isNew }) =>
+      fetchSnapshots(api, subject).catch((error: unknown) => {
+        // The first backup creates the repository. After that, a missing repository is an error.
+        if (isNew === "true" && reasonOf(error).includes(NO_REPOSITORY_MESSAGE)) return [];
+        throw error;
+      }),
+    );
     get("/backups/restore-plan", restoreFields, async ({ subject, snapshot }) => {
       const body = { Snapshot: snapshot, DryRun: true };
       return (await requestRestore(api, subject, body)).Plan;

@@ -257,7 +257,7 @@ export function ServiceBackupsPage({ name }: { name: string }) {
           ]}
         />
       </Card>
-      <SnapshotsCard subject={name} state={operations.lastEnded} />
+      <SnapshotsCard subject={name} backup={backup} state={operations.lastEnded} />
       <OperationsCard operations={operations} />
     </Page>
   );

@@ -84,7 +84,9 @@ export function VolumePage({ name }: { name: string }) {
           show={(list) => <VolumeTable list={list} isOneVolume empty={empty} />}
         />
       </Card>
-      {backup ? <SnapshotsCard subject={name} state={operations.lastEnded} /> : null}
+      {backup ? (
+        <SnapshotsCard subject={name} backup={backup} state={operations.lastEnded} />
+      ) : null}
       {backup || copies.length === 0 ? null : (
         <NoSnapshots result={{ ...all, ...(backups && { response: backups }) }} />
       )}

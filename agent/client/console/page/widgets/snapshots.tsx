@@ -74,9 +74,10 @@ export function hasFailed({ LastFailure, LastSuccess = "" }: ServiceBackupInfo):
 }
 
 /** Listing snapshots runs restic on a node, so the list is not polled. It is reloaded when `state` changes. */
-export function SnapshotsCard({ subject, state }: { subject: string; state: string }) {
+export function SnapshotsCard({ subject, backup, state }: Subject & { state: string }) {
+  const isNew = String(backup.LastSuccess === undefined);
   const result = useResponse<SnapshotInfo[]>(
-    `backups/snapshots?${new URLSearchParams({ subject }).toString()}`,
+    `backups/snapshots?${new URLSearchParams({ subject, isNew }).toString()}`,
     state,
   );
   const slots = new Set(
