@@ -134,7 +134,7 @@ describeLab(
       const alert = page.getByRole("article", { name: "guestbook_web is in a crash loop" });
       await alert.getByText('database "missing" does not exist').first().waitFor();
       expect(await page.getByRole("article").count()).toBe(1);
-      await expect(guestbook.read()).rejects.toThrow("503");
+      expect(await guestbook.read().catch(String)).toContain("503");
       await act(alert, "Roll back");
       await untilResponse("Welcome: first");
     });
@@ -150,6 +150,7 @@ describeLab(
 
     test("backs up PostgreSQL's volume, and restores it", async () => {
       await goTo(page, "Volumes", "guestbook_data");
+      await page.getByText("No snapshots", { exact: true }).waitFor();
       await act(main(), "Back up now");
       const snapshots = page.getByRole("table", { name: "snapshots" });
       await snapshots.getByText("files", { exact: true }).waitFor();
