@@ -148,7 +148,7 @@ describeLab(
       expect(await guestbook.read()).toBe("Welcome: first, digest of 1");
     });
 
-    test("backs up PostgreSQL's volume, and restores it", async () => {
+    fullTest("backs up PostgreSQL's volume, and restores it", async () => {
       await goTo(page, "Volumes", "guestbook_data");
       await page.getByText("No snapshots", { exact: true }).waitFor();
       await act(main(), "Back up now");
@@ -161,7 +161,7 @@ describeLab(
       await untilResponse("Welcome: first, digest of 1");
     });
 
-    test("shows no alert after finished jobs, a restore and completed rollbacks", async () => {
+    test("shows no alert after finished jobs and completed rollbacks", async () => {
       await goTo(page, "Services");
       await rows(page, "guestbook_web").getByText("Rolled back").first().waitFor();
       await goTo(page, "Alerts");
