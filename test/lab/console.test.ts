@@ -160,7 +160,7 @@ describeLab(
       expect(await share()).toBeLessThan(20);
       await goTo(page, "Nodes");
       await rows(page, "h3").filter({ hasText: /\d ?%/ }).getByRole("link", { name: "h3" }).click();
-      await rows(page, /^Disk.*\d ?%/).waitFor();
+      await rows(page, /^Disk.*\d [GT]iB.*\d [MGT]iB/).waitFor();
       await tab("Tasks");
       await rows(page, /busy\.1.*\d ?%/).waitFor();
       await tab("Metrics");
