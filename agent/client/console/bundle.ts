@@ -29,6 +29,17 @@ export async function loadAssets(): Promise<Map<string, Asset>> {
   );
 }
 
+function substituteJsxRuntime(path: string): Bun.BunPlugin {
+  return {
+    name: "jsx-runtime",
+    setup: (build) => {
+      build.onResolve({ filter: /^hono\/jsx\/dom\/jsx-(?:dev-)?runtime$/ }, ({ importer }) =>
+        importer === path ? undefined : { path },
+      );
+    },
+  };
+}
+
 /**
  * Returns the web console's assets by file name, each gzipped and base64-encoded.
  * @throws {Error} if bundling fails. The error contains the bundler's messages.
@@ -42,6 +53,7 @@ export async function bundlePage(): Promise<Record<string, string>> {
     target: "browser",
     minify: true,
     throw: false,
+    plugins: [substituteJsxRuntime(join(root, "ui/jsx-runtime.ts"))],
   });
   if (!result.success) {
     throw new Error(

@@ -2,7 +2,7 @@
 import { ClusterError } from "../../../core/errors.ts";
 import { type ClusterApi, messageOf, textOf } from "../api-client.ts";
 import { createHealthReader } from "../health-reader.ts";
-import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./cluster-state.ts";
+import { applyUpdate, emptyClusterState, partsOf, unknownHealth } from "./model/cluster-state.ts";
 import type { ClusterState, Parts, Update } from "./messages/cluster.ts";
 import { poll, POLL_TIMES, type PollApi, type PollTimes } from "./poll.ts";
 

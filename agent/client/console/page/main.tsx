@@ -32,16 +32,13 @@ function Console() {
     <>
       <Navigation section={sectionOf(path)} />
       <main>
-        {/* Without keys, the banner would take over the element of the page, which would lose its unsaved edits. */}
         {store.failure === "" ? null : (
-          <div key="disconnected" class="disconnected" role="alert">
+          <div class="disconnected" role="alert">
             <strong>Disconnected. This page may be out of date.</strong> {store.failure}
           </div>
         )}
-        <div key="content" class="content">
-          {store.isReady ? <CurrentPage path={path} /> : <Loading />}
-        </div>
-        <div key="toast" class="toast" role="status">
+        <div class="content">{store.isReady ? <CurrentPage path={path} /> : <Loading />}</div>
+        <div class="toast" role="status">
           {store.toast === "" ? null : <span>{store.toast}</span>}
         </div>
       </main>

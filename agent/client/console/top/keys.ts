@@ -1,6 +1,6 @@
 /** The keys of `shoal top`. */
 import type { Key } from "node:readline";
-import type { ClusterCopyState } from "../cluster-state.ts";
+import type { ClusterCopyState } from "../model/cluster-state.ts";
 import type { Action } from "../messages/action.ts";
 import type { LogQuery } from "../messages/logs.ts";
 import {

@@ -3,7 +3,7 @@ import { styleText } from "node:util";
 import type { HealthReport, StatusLevel } from "../../../health/alert.ts";
 import { taskStatus } from "../../../health/status.ts";
 import { plainLine } from "../../../host/plain-text.ts";
-import { type ClusterCopyState, count, isHealthUnknown, partsOf } from "../cluster-state.ts";
+import { type ClusterCopyState, count, isHealthUnknown, partsOf } from "../model/cluster-state.ts";
 import type { Parts } from "../messages/cluster.ts";
 import { uncheckedText } from "./rows.ts";
 import { COLUMNS, type List, LISTS, type Row, selectedIndex, type TopState } from "./state.ts";

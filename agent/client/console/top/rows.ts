@@ -9,8 +9,12 @@ import {
 } from "../../../health/alert.ts";
 import { alertsBySubject, nodeStatus, serviceStatus, taskStatus } from "../../../health/status.ts";
 import type { OverviewNode } from "../../../specs/overview.ts";
-import { type ClusterCopyState, coversMostChecks, isHealthUnknown } from "../cluster-state.ts";
-import { percentText, rateText, sharesOf, sumOf, type UsageIndex } from "../usage.ts";
+import {
+  type ClusterCopyState,
+  coversMostChecks,
+  isHealthUnknown,
+} from "../model/cluster-state.ts";
+import { percentText, rateText, sharesOf, sumOf, type UsageIndex } from "../model/usage.ts";
 import type { Cell, List, Row, View } from "./state.ts";
 
 const URGENCY: Record<StatusLevel, number> = {

@@ -4,7 +4,7 @@ import {
   nearestPoint,
   peakOf,
   timeRange,
-} from "../../../../agent/client/console/chart-data.ts";
+} from "../../../../agent/client/console/model/chart-data.ts";
 
 const MINUTE_MS = 60_000;
 const at = (minute: number, value = 1) => ({ atMs: minute * MINUTE_MS, value });

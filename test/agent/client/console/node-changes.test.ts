@@ -4,7 +4,7 @@ import {
   drainWarnings,
   quorumAfter,
   residentsOf,
-} from "../../../../agent/client/console/node-changes.ts";
+} from "../../../../agent/client/console/model/node-changes.ts";
 import type { OverviewService, OverviewTask } from "../../../../agent/specs/overview.ts";
 
 function service(name: string, set: Partial<OverviewService> = {}): [string, OverviewService] {

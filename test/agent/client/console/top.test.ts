@@ -6,13 +6,13 @@ import {
   emptyClusterState,
   partsOf,
   unknownHealth,
-} from "../../../../agent/client/console/cluster-state.ts";
+} from "../../../../agent/client/console/model/cluster-state.ts";
 import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
 import { keyName, type KeyResult, pressKey } from "../../../../agent/client/console/top/keys.ts";
 import { renderPlain, renderTop } from "../../../../agent/client/console/top/render.ts";
 import { rowsOf } from "../../../../agent/client/console/top/rows.ts";
 import { type List, stateOfList } from "../../../../agent/client/console/top/state.ts";
-import { indexUsage } from "../../../../agent/client/console/usage.ts";
+import { indexUsage } from "../../../../agent/client/console/model/usage.ts";
 import type { Alert, HealthReport } from "../../../../agent/health/alert.ts";
 import type {
   OverviewNode,

@@ -4,7 +4,7 @@ import {
   applyUpdate,
   emptyClusterState,
   isHealthUnknown,
-} from "../../../../agent/client/console/cluster-state.ts";
+} from "../../../../agent/client/console/model/cluster-state.ts";
 import type { Update } from "../../../../agent/client/console/messages/cluster.ts";
 import { createWatch, type Watch } from "../../../../agent/client/console/watch.ts";
 import { ClusterError } from "../../../../core/errors.ts";

@@ -8,7 +8,7 @@ import {
   type Series,
   timeRange,
   UNITS,
-} from "../../chart-data.ts";
+} from "../../model/chart-data.ts";
 
 export type PlotOptions = {
   unit: ChartUnit;

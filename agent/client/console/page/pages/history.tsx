@@ -5,7 +5,7 @@ import type { HistoricalCluster, HistoricalObject } from "../../../../event-log/
 import type { Status } from "../../../../health/alert.ts";
 import { nodeStatus } from "../../../../health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { StackRevisions } from "../../messages/stacks.ts";
 import {
   ActionButton,

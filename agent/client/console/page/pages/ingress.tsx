@@ -8,7 +8,7 @@ import type {
   ProxyInfo,
   RouteInfo,
 } from "../../../../specs/ingress.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { NetworkUsage } from "../../messages/resources.ts";
 import {
   ActionButton,

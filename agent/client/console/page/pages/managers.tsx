@@ -2,10 +2,10 @@
 /** The managers page: the leader, the fault tolerance, each manager's status and the age of the last backup. */
 import { sizeText } from "../../../../../core/size-text.ts";
 import type { Status } from "../../../../health/alert.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { ManagerState } from "../../messages/cluster.ts";
 import type { ManagersResponse } from "../../messages/nodes.ts";
-import { toleratedFailures } from "../../node-changes.ts";
+import { toleratedFailures } from "../../model/node-changes.ts";
 import {
   alertOf,
   Badge,
@@ -159,10 +159,11 @@ const COLUMNS: Column<Manager>[] = [
   },
   {
     title: "Raft role",
+    isMinor: true,
     value: ({ isLeader, isLearner }) => (isLeader ? "Leader" : isLearner ? "Learner" : "Follower"),
   },
   { title: "Address", value: ({ nodeId }) => store.nodes.get(nodeId)?.addr, isMinor: true },
-  { title: "Version", value: ({ status }) => status?.version },
+  { title: "Version", value: ({ status }) => status?.version, isMinor: true },
   {
     title: "Free disk",
     type: "number",

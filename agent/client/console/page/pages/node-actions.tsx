@@ -9,7 +9,7 @@ import {
   drainWarnings,
   quorumAfter,
   residentsOf,
-} from "../../node-changes.ts";
+} from "../../model/node-changes.ts";
 import {
   ActionButton,
   ActionDialog,

@@ -4,7 +4,7 @@ import { sizeText } from "../../../../../core/size-text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import { isOutOfService, nodeStatus } from "../../../../health/status.ts";
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { NodeDetails } from "../../messages/nodes.ts";
 import {
   Card,

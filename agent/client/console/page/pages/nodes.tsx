@@ -5,9 +5,9 @@ import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import type { Status } from "../../../../health/alert.ts";
 import { nodeStatus } from "../../../../health/status.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";
-import { percentText } from "../../usage.ts";
+import { percentText } from "../../model/usage.ts";
 import {
   Badge,
   Button,

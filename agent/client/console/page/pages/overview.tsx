@@ -1,7 +1,7 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The start page: totals, the most urgent alerts, capacity, and where tasks run. */
 import { nodeStatus, serviceStatus, taskStatus } from "../../../../health/status.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import { alertOf, Card, href, LinkButton, may, Page, store } from "../ui/index.ts";
 import { AlertList } from "../widgets/alerts.tsx";
 import { Capacity } from "../widgets/capacity.tsx";

@@ -5,7 +5,7 @@ import { PROXY_LABEL } from "../../../../../core/objects/ingress.ts";
 import { isScheduled } from "../../../../../core/objects/job-schedule.ts";
 import { TASKS_PER_SERVICE_MAX } from "../../../../../core/objects/service.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import { maskValue, splitVariable } from "../../../../specs/mask-credentials.ts";
 import type { ServiceDetails, UpdateResult } from "../../messages/services.ts";
 import {

@@ -5,7 +5,7 @@ import { sizeText } from "../../../../../core/size-text.ts";
 import type { TaskUsage } from "../../../../../net/rpc/methods.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import type { TaskHistories } from "../../messages/services.ts";
-import { percentText, sumOf } from "../../usage.ts";
+import { percentText, sumOf } from "../../model/usage.ts";
 import { Button, Card, Empty, Facts, Loaded, Notice, useEvery } from "../ui/index.ts";
 import { SeriesChart } from "../widgets/chart.tsx";
 import { tasksOf } from "../widgets/task-table.tsx";

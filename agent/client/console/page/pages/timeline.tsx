@@ -2,7 +2,7 @@
 /** The event timeline. Selecting a time on it makes the other pages show that time. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { EVENTS_PER_RESPONSE_MAX, type EventLogEntry } from "../../../../event-log/entry.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import {
   Button,
   Card,

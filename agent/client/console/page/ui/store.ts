@@ -5,7 +5,7 @@ import {
   applyUpdate,
   taskNameOf,
   unknownHealth,
-} from "../../cluster-state.ts";
+} from "../../model/cluster-state.ts";
 import type { Alert, HealthReport } from "../../../../health/alert.ts";
 import { alertsBySubject } from "../../../../health/status.ts";
 import type { Update } from "../../messages/cluster.ts";

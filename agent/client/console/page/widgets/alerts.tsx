@@ -2,7 +2,7 @@
 /** Shows alerts: each root cause with its consequences, the log of the failed task, and the remedy. */
 import { useState } from "hono/jsx/dom";
 import type { Alert, AlertSubject, RootAlert } from "../../../../health/alert.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import { ActionButton, Badge, Button, href, LinkButton, store, Time } from "../ui/index.ts";
 import { Log } from "./log.tsx";
 import { SilenceButton } from "./silence.tsx";

@@ -3,9 +3,9 @@
 import { sizeText } from "../../../../../core/size-text.ts";
 import type { HostUsage } from "../../../../../net/rpc/methods.ts";
 import type { OverviewNode } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { ClusterUsage } from "../../messages/nodes.ts";
-import { percentText } from "../../usage.ts";
+import { percentText } from "../../model/usage.ts";
 import { Loaded, Meter, store, useEvery } from "../ui/index.ts";
 
 const PERIOD_MS = 10_000;

@@ -2,7 +2,13 @@
 /** A line chart over time, with a legend that shows the latest values or the values under the pointer. */
 import { useLayoutEffect, useRef, useState } from "hono/jsx/dom";
 import { reasonOf } from "../../../../../core/errors.ts";
-import { type ChartUnit, nearestPoint, peakOf, type Series, UNITS } from "../../chart-data.ts";
+import {
+  type ChartUnit,
+  nearestPoint,
+  peakOf,
+  type Series,
+  UNITS,
+} from "../../model/chart-data.ts";
 import type { Plot } from "../lazy/plot.ts";
 import { timeText, travelTo } from "../ui/index.ts";
 

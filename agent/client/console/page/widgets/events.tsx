@@ -17,7 +17,8 @@ import {
 
 const ROWS_PER_OBJECT = 15;
 const RELOAD_MS = 5_000;
-const FAILURE = /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback)/;
+const FAILURE =
+  /^(?:failed|rejected)|→ (?:down|disconnected)|update (?:paused|rollback(?! completed))/;
 
 export type EventQuery = {
   /** The name or ID of one object, or empty for all objects. Undefined sends no request. */

@@ -2,7 +2,7 @@
 /** Shows, follows and searches the log of a task or a service. */
 import { useMemo, useState } from "hono/jsx/dom";
 import type { Status } from "../../../../health/alert.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import { LOG_LINES_MAX } from "../../logs/buffer.ts";
 import type { LogStatus } from "../../logs/follower.ts";
 import { localTime } from "../../logs/time.ts";

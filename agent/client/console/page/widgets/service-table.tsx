@@ -4,6 +4,7 @@ import type { Status } from "../../../../health/alert.ts";
 import { serviceStatus } from "../../../../health/status.ts";
 import type { OverviewService } from "../../../../specs/overview.ts";
 import { alertOf, Badge, type Column, href, statusRank, Table } from "../ui/index.ts";
+import { StackLink } from "./resource-links.tsx";
 import { updateStatus } from "./update.tsx";
 
 export function isJob({ mode }: OverviewService): boolean {
@@ -17,14 +18,6 @@ export function statusOfService(service: OverviewService): Status {
 /** Shortens an image digest, which would otherwise be wider than the rest of a table. */
 export function shortImage(image: string): string {
   return image.replace(/(sha256:[0-9a-f]{12})[0-9a-f]{52}$/, "$1…");
-}
-
-function StackLink({ name }: { name: string | undefined }) {
-  return name === undefined ? (
-    <span class="quiet">–</span>
-  ) : (
-    <a href={href("stack", name)}>{name}</a>
-  );
 }
 
 export const SERVICE_COLUMNS = {

@@ -3,7 +3,7 @@
 import { useState } from "hono/jsx/dom";
 import { shortId } from "../../../../backups/snapshot-tags.ts";
 import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import {
   ActionDialog,
   Card,

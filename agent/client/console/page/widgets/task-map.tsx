@@ -3,7 +3,7 @@
 import type { OverviewNode, OverviewTask } from "../../../../specs/overview.ts";
 import type { Status } from "../../../../health/alert.ts";
 import { nodeStatus, taskStatus } from "../../../../health/status.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import { alertOf, Badge, href, statusRank, store } from "../ui/index.ts";
 
 /** Up to this many nodes get a tile that names their tasks. Beyond that, a node is a small square. */

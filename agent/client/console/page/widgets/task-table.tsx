@@ -6,7 +6,7 @@ import type { Status } from "../../../../health/alert.ts";
 import { taskStatus } from "../../../../health/status.ts";
 import type { OverviewTask } from "../../../../specs/overview.ts";
 import type { TaskRecord } from "../../messages/services.ts";
-import { percentText } from "../../usage.ts";
+import { percentText } from "../../model/usage.ts";
 import { Badge, type Column, href, statusRank, store, Table, Time } from "../ui/index.ts";
 
 /** Messages that only repeat the task's state. */

@@ -3,7 +3,7 @@
 import type { Status } from "../../../../health/alert.ts";
 import { taskStatus } from "../../../../health/status.ts";
 import type { OverviewBatchTask, OverviewService } from "../../../../specs/overview.ts";
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import {
   Badge,
   Card,

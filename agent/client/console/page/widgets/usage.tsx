@@ -1,8 +1,8 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Charts the current and recent resource usage of a node or task, polling while it is displayed. */
 import { sizeText } from "../../../../../core/size-text.ts";
-import type { Point } from "../../chart-data.ts";
-import { count } from "../../cluster-state.ts";
+import type { Point } from "../../model/chart-data.ts";
+import { count } from "../../model/cluster-state.ts";
 import type { UsageResponse } from "../../messages/nodes.ts";
 import { Loading, Notice, useEvery } from "../ui/index.ts";
 import { SeriesChart } from "./chart.tsx";

@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** Shows the output of `shoal why` for a service or task. */
-import { count } from "../../cluster-state.ts";
+import { count } from "../../model/cluster-state.ts";
 import {
   type Column,
   Loaded,

@@ -1,6 +1,6 @@
 /** Pure functions that index and format resource usage for the web console and `shoal top`. */
-import { sizeText } from "../../../core/size-text.ts";
-import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../net/rpc/methods.ts";
+import { sizeText } from "../../../../core/size-text.ts";
+import type { NodeUsage, TaskUsage, ResourceUsage } from "../../../../net/rpc/methods.ts";
 
 export type UsageIndex = {
   nodes: ReadonlyMap<string, NodeUsage>;

@@ -1,8 +1,8 @@
 /** Describes the consequences of draining, promoting or demoting a node. Pure, because it runs in the browser. */
-import { majority } from "../../../core/raft/quorum.ts";
-import type { OverviewService, OverviewTask } from "../../specs/overview.ts";
+import { majority } from "../../../../core/raft/quorum.ts";
+import type { OverviewService, OverviewTask } from "../../../specs/overview.ts";
 import { count } from "./cluster-state.ts";
-import type { ManagerState } from "./messages/cluster.ts";
+import type { ManagerState } from "../messages/cluster.ts";
 
 /** A service that has tasks on the node. */
 export type Resident = { service: OverviewService; tasks: OverviewTask[] };
