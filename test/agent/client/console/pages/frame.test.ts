@@ -20,6 +20,7 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
   let isUnreachable = false;
   beforeAll(async () => {
     cluster = startFakeCluster();
+    cluster.ports.nowMs = Date.now;
     await fillCluster(cluster);
     const real = createClusterApi({ type: "unix", path: cluster.socket });
     const observed = <T>(send: (...args: Parameters<ClusterApi["call"]>) => Promise<T>) =>
@@ -73,11 +74,14 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
 
   test("the keyboard leads from an alert to the failed task, and through the pages", async () => {
     cluster.log.splice(0, 9, "connecting", "Error: no database");
+    const orders = cluster.ports.rows.serviceByName("orders")?.id ?? "";
+    cluster.addTask(orders, { id: "orders1x3", slot: 1, node: "node12", state: "failed", agoMs: 0 });
     const { page, problems } = await openPage(browser, shown.link());
     await page.keyboard.press("1");
     const alert = page.getByRole("article", { name: "orders" });
-    await alert.waitFor();
-    for (const details of await alert.getByRole("button", { expanded: false }).all()) await details.click();
+    await page.getByRole("heading", { name: "Alerts", level: 1 }).waitFor();
+    const details = alert.getByRole("button", { name: "Details" });
+    if ((await details.getAttribute("aria-expanded")) === "false") await details.press("Enter");
     await alert.getByText("Error: no database").waitFor();
     expect(await accessibilityViolations(page)).toEqual([]);
     await alert.getByRole("link", { name: "Open failed task" }).press("Enter");
@@ -91,10 +95,12 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     expect(problems).toEqual([]);
   });
 
-  test.each(["nowhere", "%E0%A4", "constructor"])("the address %s has no page", async (address) => {
+  test("a wrong address has no page", async () => {
     const { page, problems } = await openPage(browser, shown.link());
-    await visit(page, address);
-    expect(await page.locator("h1").innerText()).toBe("Page not found");
+    for (const address of ["nowhere", "%E0%A4", "constructor"]) {
+      await visit(page, address);
+      expect(await page.locator("h1").innerText()).toBe("Page not found");
+    }
     expect(problems).toEqual([]);
   });
 
