@@ -26,6 +26,7 @@ const USAGE = `Usage: bun scripts/screenshots.ts [--socket PATH] [--out DIR] [--
   --objects N     how many services, nodes and other objects of each kind to visit, 1 to 99 (default: 2)
   --only TEXT     photograph only the pages whose file name contains TEXT, such as service-guestbook_web
   --readme        write only the README's screenshot`;
+const USAGE_REFRESH_MS = 25_000;
 const ROOT = join(import.meta.dir, "..");
 const README_IMAGE = join(ROOT, "agent/client/console/screenshot.png");
 /** Charts and logs arrive after a page has loaded, and the first reading of resource usage takes a second. */
@@ -101,7 +102,8 @@ async function photographAll(ui: OpenConsole, dir: string): Promise<number> {
 
 async function photographOverview({ page }: OpenConsole): Promise<void> {
   await visit(page, "");
-  await page.waitForTimeout(3 * SETTLE_MS);
+  // The first reading of the CPU usage includes the start of the browser.
+  await page.waitForTimeout(USAGE_REFRESH_MS);
   const { length } = await page.screenshot({ path: README_IMAGE, animations: "disabled" });
   console.log(`Wrote ${README_IMAGE} (${Math.round(length / 1_000)} kB)`);
 }

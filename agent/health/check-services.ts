@@ -228,7 +228,9 @@ function linkDependencies(context: CheckContext, sorted: ReadonlyMap<string, Ser
     if (!finding || finding.causeIds) continue;
     const dependencies = (service.dependsOn ?? []).flatMap((name) => byName.get(name) ?? []);
     // The scheduler's message comes from core/placement/start-order.ts.
-    const awaitedName = /^waits for (?:the update of )?([\w.-]+)/.exec(starting.find(isPending)?.message ?? "")?.[1];
+    const awaitedName = /^waits for (?:the update of )?([\w.-]+)/.exec(
+      starting.find(isPending)?.message ?? "",
+    )?.[1];
     const awaited = dependencies.find(({ name }) => name === awaitedName);
     if (awaited) {
       finding.causeIds = [serviceAlertId(awaited.id)];

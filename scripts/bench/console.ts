@@ -16,6 +16,8 @@ import type { ServerReport } from "./console-server.ts";
 
 /** The time allowed for a page to load its data and render. */
 const SETTLE_MS = 1_000;
+/** Chromium keeps both cores busy for a while after it has opened a tab. */
+const BROWSER_START_MS = 5_000;
 const HEAP_SAMPLES = 6;
 const WARM_UP_MS = 15_000;
 
@@ -109,6 +111,7 @@ async function measureFirstPage(
     });
     observer.observe(document, { childList: true, subtree: true });
   })`);
+  await Bun.sleep(BROWSER_START_MS);
   const beforeMs = await serversCpuMs(scene);
   await page.goto(link);
   const elapsedMs = await page.evaluate<number>("window.firstPage");

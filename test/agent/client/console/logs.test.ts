@@ -194,7 +194,8 @@ describe("a followed log", () => {
   });
 
   test("as an excerpt has `tail` lines in total, and does not retry", async () => {
-    for (const [index, text] of ["a", "b", "c", "d"].entries()) log.write(index % 2 ? "one" : "two", text);
+    for (const [index, text] of ["a", "b", "c", "d"].entries())
+      log.write(index % 2 ? "one" : "two", text);
     relay.set("down");
     follow({ follow: false });
     await reaches("failed");

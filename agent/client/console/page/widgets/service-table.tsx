@@ -23,7 +23,6 @@ export function shortImage(image: string): string {
 export const SERVICE_COLUMNS = {
   name: {
     title: "Name",
-    type: "text",
     value: ({ name }) => name,
     cell: ({ id, name }) => <a href={href("service", id)}>{name}</a>,
   },
@@ -60,7 +59,8 @@ const COLUMNS: Column<OverviewService>[] = [
     value: (service) => updateStatus(service)?.label,
     cell: (service) => {
       const status = updateStatus(service);
-      return status ? <Badge {...status} /> : null;
+      const isRepeated = status?.label === statusOfService(service).label;
+      return status && !isRepeated ? <Badge {...status} /> : null;
     },
   },
 ];

@@ -6,7 +6,14 @@ import { type Console, startConsole } from "../../../../../agent/client/console/
 import { ClusterError } from "../../../../../core/errors.ts";
 import { waitFor } from "../../../../../scripts/lab/command.ts";
 import { makeNode } from "../../../api/fake-ports.ts";
-import { accessibilityViolations, browserObstacle, openPage, overflows, startBrowser, visit } from "../browser.ts";
+import {
+  accessibilityViolations,
+  browserObstacle,
+  openPage,
+  overflows,
+  startBrowser,
+  visit,
+} from "../browser.ts";
 import { type FakeCluster, fillCluster, startFakeCluster } from "../fake-cluster.ts";
 
 const obstacle = browserObstacle();
@@ -23,13 +30,18 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     cluster.ports.nowMs = Date.now;
     await fillCluster(cluster);
     const real = createClusterApi({ type: "unix", path: cluster.socket });
-    const observed = <T>(send: (...args: Parameters<ClusterApi["call"]>) => Promise<T>) =>
+    const observed =
+      <T>(send: (...args: Parameters<ClusterApi["call"]>) => Promise<T>) =>
       async (...args: Parameters<ClusterApi["call"]>) => {
         requestCount++;
         if (isUnreachable) throw new ClusterError("unavailable", "connection refused");
         return send(...args);
       };
-    const api = { ...real, call: observed((...args) => real.call(...args)), json: observed((...args) => real.json(...args)) };
+    const api = {
+      ...real,
+      call: observed((...args) => real.call(...args)),
+      json: observed((...args) => real.json(...args)),
+    };
     shown = await startConsole({ api, port: 0, isReadOnly: false, name: "production" });
     browser = await startBrowser();
   });
@@ -48,7 +60,10 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     expect(await page.locator("header").innerText()).toMatch(/^production\n.*root\nRole: admin$/s);
     await page.getByRole("link", { name: "Nodes 28 of 30 ready 1 down, 1 drained" }).waitFor();
     await page.getByText(/of \d+ CPUs used/).waitFor();
-    await page.locator(".tile", { hasText: "edge-10" }).getByRole("link", { name: "web.1" }).waitFor();
+    await page
+      .locator(".tile", { hasText: "edge-10" })
+      .getByRole("link", { name: "web.1" })
+      .waitFor();
     expect(await accessibilityViolations(page)).toEqual([]);
     await page.emulateMedia({ colorScheme: "dark" });
     await page.setViewportSize({ width: 360, height: 740 });
@@ -62,7 +77,10 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
   });
 
   test("a dead node comes first, and its tasks are unknown", async () => {
-    const id = await cluster.createService({ Name: "ledger", Mode: { Replicated: { Replicas: 1 } } });
+    const id = await cluster.createService({
+      Name: "ledger",
+      Mode: { Replicated: { Replicas: 1 } },
+    });
     cluster.addTask(id, { id: "ledger1", slot: 1, node: "node7" });
     const { page } = await openPage(browser, shown.link());
     await page.getByRole("link", { name: "ledger.1 (unknown)" }).waitFor();
@@ -75,7 +93,13 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
   test("the keyboard leads from an alert to the failed task, and through the pages", async () => {
     cluster.log.splice(0, 9, "connecting", "Error: no database");
     const orders = cluster.ports.rows.serviceByName("orders")?.id ?? "";
-    cluster.addTask(orders, { id: "orders1x3", slot: 1, node: "node12", state: "failed", agoMs: 0 });
+    cluster.addTask(orders, {
+      id: "orders1x3",
+      slot: 1,
+      node: "node12",
+      state: "failed",
+      agoMs: 0,
+    });
     const { page, problems } = await openPage(browser, shown.link());
     await page.keyboard.press("1");
     const alert = page.getByRole("article", { name: "orders" });
@@ -158,7 +182,9 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
     });
     // The same page, so the browser has the session cookie.
     await page.goto(`http://127.0.0.1:${other.port}/`);
-    await waitFor("the browser to refuse", () => problems.some((text) => text.includes("frame-ancestors")));
+    await waitFor("the browser to refuse", () =>
+      problems.some((text) => text.includes("frame-ancestors")),
+    );
     expect(await page.frames()[1]?.locator("#console").count()).toBe(0);
     await other.stop(true);
     expect((await page.goto(link))?.status()).toBe(403);
@@ -166,14 +192,31 @@ describe.skipIf(obstacle !== undefined)(`the console's frame (${obstacle ?? "chr
 
   test("users' text stays text", async () => {
     const service = cluster.service(cluster.ports.rows.serviceByName("web")?.id ?? "");
-    const spec = { ...service.spec, Name: MARKUP, Labels: { "com.docker.stack.namespace": MARKUP } };
+    const spec = {
+      ...service.spec,
+      Name: MARKUP,
+      Labels: { "com.docker.stack.namespace": MARKUP },
+    };
     cluster.ports.put("service", { ...service, id: "markup", spec });
     cluster.addTask("markup", { id: "markup1", slot: 1, state: "failed", err: MARKUP });
-    const nodeSpec = { Labels: { [MARKUP]: MARKUP }, Role: "worker", Availability: "active" } as const;
+    const nodeSpec = {
+      Labels: { [MARKUP]: MARKUP },
+      Role: "worker",
+      Availability: "active",
+    } as const;
     cluster.ports.put("node", makeNode("node31", MARKUP, { spec: nodeSpec }));
     cluster.log.splice(0, 9, `${MARKUP} \u001b[2J\u001b]0;taken\u0007`);
     const { page } = await openPage(browser, shown.link());
-    const addresses = ["", "nodes", "node/node31", "stacks", "services", "service/markup/configuration", "service/markup/logs", "task/markup1"];
+    const addresses = [
+      "",
+      "nodes",
+      "node/node31",
+      "stacks",
+      "services",
+      "service/markup/configuration",
+      "service/markup/logs",
+      "task/markup1",
+    ];
     for (const address of addresses) {
       await visit(page, address);
       await page.getByText(MARKUP).first().waitFor({ state: "attached" });
