@@ -2,6 +2,7 @@
  * Benchmarks the console with 1,000 nodes and 10,000 tasks: the time to the first page, the browser's main-thread CPU
  * time for each page, and the CPU time and memory that 200 changes per second cost the page and the console's server.
  * `--seconds N` sets how long the changes are measured (default 60). Moving between pages then takes half as long.
+ * `--cold` opens the first page with an empty manager cache, as if the link had waited for over a minute.
  */
 import { join } from "node:path";
 import type { CDPSession, Page } from "playwright-core";
@@ -58,7 +59,7 @@ export async function measureConsole(flags: readonly string[]): Promise<BenchRow
   await session.send("Performance.enable", { timeDomain: "threadTicks" });
   const scene = { page, session, askServer };
 
-  const rows = await measureFirstPage(scene, cluster, link);
+  const rows = await measureFirstPage(scene, cluster, link, flags.includes("--cold"));
   const pages = mainPages(cluster);
   for (const [name, address] of pages) {
     const beforeMs = await busyMs(session);
@@ -94,14 +95,17 @@ function mainPages({ ports: { rows } }: FakeCluster): Map<string, string> {
   );
 }
 
-/** Nothing has been requested yet: the browser's cache, the console's state and the manager's cache are empty. */
+/** The browser's cache and the console's state are empty. */
 async function measureFirstPage(
   scene: Scene,
   cluster: FakeCluster,
   link: string,
+  isCold: boolean,
 ): Promise<BenchRow[]> {
   const { page, session } = scene;
   const readFromMemory = readFromDisk(cluster);
+  // `shoal ui` sends this request before it prints the link.
+  if (!isCold) await cluster.call("GET", "/shoal/v1/picture");
   // The page's own clock starts with the navigation. The timer runs after the frame has been painted.
   await page.addInitScript(`window.firstPage = new Promise((resolve) => {
     const observer = new MutationObserver(() => {

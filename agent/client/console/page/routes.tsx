@@ -38,11 +38,6 @@ type Route = {
   show(id: string, tab: string): Child;
 };
 
-/** Changes every ten seconds, which makes pages reload the data that the server does not push. */
-function tenSeconds(): string {
-  return String(Math.floor(Date.now() / 10_000));
-}
-
 const ROUTES = new Map<string, Route>(
   Object.entries({
     "": { show: () => <OverviewPage /> },

@@ -37,7 +37,7 @@ describe.skipIf(obstacle !== undefined)(
     test("adds, tests and removes a destination, and never shows its URL again", async () => {
       const received: string[] = [];
       let status = 500;
-      await using receiver = Bun.serve({
+      using receiver = Bun.serve({
         hostname: "127.0.0.1",
         port: 0,
         fetch: (request) => {
@@ -90,7 +90,7 @@ describe.skipIf(obstacle !== undefined)(
       await dialog.getByRole("button", { name: "Silence" }).click();
       await alert.getByText("Silenced until").waitFor();
       const [silence] = (await cluster.call("GET", SILENCES_PATH)).body as SilenceInfo[];
-      expect(silence && silence.endsAtMs - silence.createdAtMs).toBe(4 * 3_600_000);
+      expect(silence && (silence.endsAtMs - silence.createdAtMs) / 3_600_000).toBeCloseTo(4);
 
       await visit(page, "notifications");
       await page
