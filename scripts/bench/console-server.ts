@@ -5,8 +5,11 @@ import { startConsole } from "../../agent/client/console/serve.ts";
 
 export type ServerReport = { link: string; cpuMs: number; heapMb: number; residentMb: number };
 
+export type ServerRequest = "report" | "collect" | "prefetch";
+
 const api = createClusterApi({ type: "unix", path: process.argv[2] ?? "" });
-const link = (await startConsole({ api, port: 0, isReadOnly: true })).link();
+const server = await startConsole({ api, port: 0, isReadOnly: true });
+const link = server.link();
 let collectingMs = 0;
 
 function cpuMs(): number {
@@ -14,7 +17,9 @@ function cpuMs(): number {
   return (user + system) / 1_000;
 }
 
-process.on("message", (shouldCollect) => {
+process.on("message", (request) => {
+  if (request === "prefetch") server.prefetch();
+  const shouldCollect = request === "collect";
   const beforeMs = cpuMs();
   if (shouldCollect) Bun.gc(true);
   const heapMb = shouldCollect ? heapStats().heapSize / 1e6 : 0;

@@ -2,7 +2,8 @@
  * Benchmarks the console with 1,000 nodes and 10,000 tasks: the time to the first page, the browser's main-thread CPU
  * time for each page, and the CPU time and memory that 200 changes per second cost the page and the console's server.
  * `--seconds N` sets how long the changes are measured (default 60). Moving between pages then takes half as long.
- * `--cold` opens the first page with an empty manager cache, as if the link had waited for over a minute.
+ * The link is opened five seconds after it is printed. With `--cold` nothing is loaded in advance,
+ * as if the link had waited for over a minute.
  */
 import { join } from "node:path";
 import type { CDPSession, Page } from "playwright-core";
@@ -13,7 +14,7 @@ import {
 } from "../../test/agent/client/console/fake-cluster.ts";
 import type { BenchRow } from "../bench.ts";
 import { fillLargeCluster, readFromDisk, startChanges } from "./console-cluster.ts";
-import type { ServerReport } from "./console-server.ts";
+import type { ServerReport, ServerRequest } from "./console-server.ts";
 
 /** The time allowed for a page to load its data and render. */
 const SETTLE_MS = 1_000;
@@ -25,7 +26,7 @@ const WARM_UP_MS = 15_000;
 type Scene = {
   page: Page;
   session: CDPSession;
-  askServer(shouldCollect: boolean): Promise<ServerReport>;
+  askServer(request: ServerRequest): Promise<ServerReport>;
 };
 
 export async function measureConsole(flags: readonly string[]): Promise<BenchRow[]> {
@@ -47,9 +48,9 @@ export async function measureConsole(flags: readonly string[]): Promise<BenchRow
   );
   cleanup.defer(() => server.kill());
   const { link } = await reply.promise;
-  const askServer = (shouldCollect: boolean) => {
+  const askServer = (request: ServerRequest) => {
     reply = Promise.withResolvers();
-    server.send(shouldCollect);
+    server.send(request);
     return reply.promise;
   };
   const browser = await startBrowser();
@@ -95,7 +96,7 @@ function mainPages({ ports: { rows } }: FakeCluster): Map<string, string> {
   );
 }
 
-/** The browser's cache and the console's state are empty. */
+/** The browser's cache is empty. With `isCold`, so are the console's state and the manager's cache. */
 async function measureFirstPage(
   scene: Scene,
   cluster: FakeCluster,
@@ -104,8 +105,7 @@ async function measureFirstPage(
 ): Promise<BenchRow[]> {
   const { page, session } = scene;
   const readFromMemory = readFromDisk(cluster);
-  // `shoal ui` sends this request before it prints the link.
-  if (!isCold) await cluster.call("GET", "/shoal/v1/picture");
+  if (!isCold) await scene.askServer("prefetch");
   // The page's own clock starts with the navigation. The timer runs after the frame has been painted.
   await page.addInitScript(`window.firstPage = new Promise((resolve) => {
     const observer = new MutationObserver(() => {
@@ -152,7 +152,7 @@ async function measureChanges(
   const [startMs, bothMs, serverMs] = [
     performance.now(),
     await serversCpuMs(scene),
-    (await askServer(false)).cpuMs,
+    (await askServer("report")).cpuMs,
   ];
   const perSecond = (cpuMs: number) => (cpuMs * 1_000) / (performance.now() - startMs);
   const costs = [
@@ -166,7 +166,7 @@ async function measureChanges(
     row(
       "per second of changes, console",
       "ms CPU",
-      perSecond((await askServer(false)).cpuMs - serverMs),
+      perSecond((await askServer("report")).cpuMs - serverMs),
     ),
   ];
   const after = await memoryRows(scene, "after");
@@ -185,10 +185,10 @@ async function memoryRows({ page, session, askServer }: Scene, when: string): Pr
   await session.send("HeapProfiler.collectGarbage");
   const metric = await readMetrics(session);
   // A poll that is in flight holds several megabytes, so take the smallest of a few samples.
-  let { heapMb, residentMb } = await askServer(true);
+  let { heapMb, residentMb } = await askServer("collect");
   for (let sample = 1; sample < HEAP_SAMPLES; sample++) {
     await Bun.sleep(SETTLE_MS / 2);
-    const next = await askServer(true);
+    const next = await askServer("collect");
     if (next.heapMb < heapMb) ({ heapMb, residentMb } = next);
   }
   return [
@@ -202,7 +202,7 @@ async function memoryRows({ page, session, askServer }: Scene, when: string): Pr
 /** This process runs the API. Its time also includes making the changes and driving the browser. */
 async function serversCpuMs({ askServer }: Scene): Promise<number> {
   const { user, system } = process.cpuUsage();
-  return (user + system) / 1_000 + (await askServer(false)).cpuMs;
+  return (user + system) / 1_000 + (await askServer("report")).cpuMs;
 }
 
 /** Returns the busy time of the page's main thread since it started. It excludes the machine's other work. */

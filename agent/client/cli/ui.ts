@@ -25,6 +25,7 @@ export async function runConsole(api: ClusterApi, flags: UiFlags): Promise<void>
   const hasAddress = flags.socket !== undefined || flags.host !== undefined;
   const name = hasAddress ? undefined : dockerEndpoint(process.env, flags.context)?.context;
   const server = await startConsole({ api, port, name, isReadOnly: flags.readOnly ?? false });
+  server.prefetch();
   print(server.link());
   print(
     "The link can be opened only once, and only on this machine. Press Enter for a new link, or Ctrl-C to stop.",

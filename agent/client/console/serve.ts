@@ -16,7 +16,8 @@ import { createSessionReader } from "./session.ts";
 import { openShell, type Shell } from "./shell.ts";
 import { createWatch } from "./watch.ts";
 
-const PREFETCH_MS = 1_000;
+/** How long the cluster is polled for a tab that is about to open: after its script, and after a link. */
+const PREFETCH_MS = { script: 1_000, link: 15_000 };
 /** The request body limit. It is large enough for a Compose file and its variables, encoded as JSON. */
 const BODY_BYTES_MAX = 4 * 1024 * 1024;
 
@@ -32,6 +33,8 @@ export type Console = {
   readonly port: number;
   /** Returns a new single-use link and invalidates the previous one. */
   link(): string;
+  /** Loads the cluster state for a link that the user is about to open. */
+  prefetch(): void;
   stop(): Promise<void>;
 };
 
@@ -44,6 +47,11 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   const assets = await loadAssets();
   const guard = createGuard();
   const watch = createWatch(api);
+  const prefetch = (ms: number) =>
+    void setTimeout(
+      watch.follow(() => undefined),
+      ms,
+    ).unref();
   const readSession = createSessionReader(options);
   let port = options.port;
 
@@ -63,11 +71,6 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.post("*", limit);
   pages.get("/", async (c) => {
     const session = await readSession();
-    // Fetch the cluster state while the browser loads its scripts.
-    setTimeout(
-      watch.follow(() => undefined),
-      PREFETCH_MS,
-    ).unref();
     return c.html(ConsoleDocument({ session, styleNonce: guard.styleNonce }));
   });
   updateRoutes(pages, watch.follow);
@@ -88,6 +91,8 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   pages.get("/:file", (c) => {
     const asset = assets.get(c.req.param("file"));
     if (!asset) return c.notFound();
+    // Fetch the cluster state while the browser runs its script. Any earlier, parsing the state would delay the script.
+    if (asset === assets.get("main.js")) prefetch(PREFETCH_MS.script);
     // Every browser that can run the console accepts gzip.
     return c.body(asset.gzip, 200, { "Content-Type": asset.type, "Content-Encoding": "gzip" });
   });
@@ -101,7 +106,12 @@ export async function startConsole(options: ConsoleOptions): Promise<Console> {
   });
   const server = listen(options.port, app);
   port = server.port ?? options.port;
-  return { port, link: () => guard.link(port), stop: () => server.stop(true) };
+  return {
+    port,
+    link: () => guard.link(port),
+    prefetch: () => prefetch(PREFETCH_MS.link),
+    stop: () => server.stop(true),
+  };
 }
 
 function listen(port: number, app: Hono) {

@@ -13,11 +13,12 @@ import {
   travelTo,
 } from "./ui/index.ts";
 
+let redraw = (): void => undefined;
+
 function Console() {
   const [, setCount] = useState(0);
   useLayoutEffect(() => {
-    const redraw = () => setCount((count) => count + 1);
-    followCluster(redraw);
+    redraw = () => setCount((count) => count + 1);
     addEventListener("hashchange", () => {
       redraw();
       scrollTo(0, 0);
@@ -79,5 +80,7 @@ function onKey(event: KeyboardEvent): void {
   search.focus();
 }
 
+// Connect first, so that the state arrives while the frame is rendered.
+followCluster(() => redraw());
 const root = document.getElementById("console");
 if (root) render(<Console />, root);

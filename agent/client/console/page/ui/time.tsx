@@ -10,18 +10,20 @@ export function durationText(ms: number): string {
   return `${Math.round(seconds / 86_400)} days`;
 }
 
-const CLOCK = new Intl.DateTimeFormat([], { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
-const DAY = new Intl.DateTimeFormat([], { month: "short", day: "numeric" });
-const FULL = new Intl.DateTimeFormat([], {
-  dateStyle: "medium",
-  timeStyle: "long",
-  hourCycle: "h23",
-});
+/** Creates the format on first use, because loading the locale's data would delay the first page. */
+function formatter(options: Intl.DateTimeFormatOptions): (atMs: number) => string {
+  let format: Intl.DateTimeFormat | undefined;
+  return (atMs) => (format ??= new Intl.DateTimeFormat([], options)).format(atMs);
+}
+
+const clockText = formatter({ hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
+const dayText = formatter({ month: "short", day: "numeric" });
+const fullText = formatter({ dateStyle: "medium", timeStyle: "long", hourCycle: "h23" });
 
 /** Formats a time as `14:05`, with the date if it is not today. */
 export function timeText(atMs: number): string {
   const isToday = new Date(atMs).toDateString() === new Date().toDateString();
-  return isToday ? CLOCK.format(atMs) : `${DAY.format(atMs)} ${CLOCK.format(atMs)}`;
+  return isToday ? clockText(atMs) : `${dayText(atMs)} ${clockText(atMs)}`;
 }
 
 /** Shows `3 min ago` or `in 2 h`, or the time of day if `isAbsolute`. The tooltip has the full time and its zone. */
@@ -37,7 +39,7 @@ export function Time({
   const ageMs = Date.now() - atMs;
   const relative = ageMs < 0 ? `in ${durationText(-ageMs)}` : `${durationText(ageMs)} ago`;
   return (
-    <time datetime={new Date(atMs).toISOString()} title={FULL.format(atMs)}>
+    <time datetime={new Date(atMs).toISOString()} title={fullText(atMs)}>
       {isAbsolute ? timeText(atMs) : Math.abs(ageMs) < 2_000 ? "just now" : relative}
     </time>
   );

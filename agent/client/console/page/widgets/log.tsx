@@ -146,13 +146,14 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
             ...(log.status.state === "ended" ? [log.status.reason] : []),
           ].join(" · ")}
         </small>
-        <small>{`Local time (${TIME_ZONE})`}</small>
+        <small>{`Local time (${timeZone()})`}</small>
       </div>
     </div>
   );
 }
 
-const TIME_ZONE = new Intl.DateTimeFormat().resolvedOptions().timeZone;
+let zone: string | undefined;
+const timeZone = () => (zone ??= new Intl.DateTimeFormat().resolvedOptions().timeZone);
 const { compare } = new Intl.Collator(undefined, { numeric: true });
 
 function badgeOf({ state }: LogStatus, isPaused: boolean): Status {
