@@ -109,7 +109,7 @@ test.concurrent.each([
     "  | one\n  | two\n",
   ],
   ["the log of a TTY", Buffer.from("one\r\ntwo\r\n"), "  | one\n  | two\n"],
-  ["a missing log", undefined, "Cannot read the log of task t1: task t1 not found"],
+  ["a missing log", undefined, "Cannot read the log of task t1: The task no longer exists"],
 ])("a failure is reported with %s", async (_title, log, text) => {
   const result = await follow([{ revisions: [{ Outcome: "failed", Failure }] }], log && { log });
   expect(result).toContain(`Cause: ${Failure.Message}`);
