@@ -1,6 +1,6 @@
 /** @jsxImportSource hono/jsx/dom */
 /** The snapshots of a service or volume, and the dialogs that back it up and restore it. */
-import { useState } from "hono/jsx/dom";
+import { useRef, useState } from "hono/jsx/dom";
 import { shortId } from "../../../../backups/snapshot-tags.ts";
 import type { RestorePreview, ServiceBackupInfo, SnapshotInfo } from "../../../../specs/volumes.ts";
 import { count } from "../../model/cluster-state.ts";
@@ -76,10 +76,14 @@ export function hasFailed({ LastFailure, LastSuccess = "" }: ServiceBackupInfo):
 /** Listing snapshots runs restic on a node, so the list is not polled. It is reloaded when `state` changes. */
 export function SnapshotsCard({ subject, backup, state }: Subject & { state: string }) {
   const isNew = String(backup.LastSuccess === undefined);
-  const result = useResponse<SnapshotInfo[]>(
+  const loaded = useResponse<SnapshotInfo[]>(
     `backups/snapshots?${new URLSearchParams({ subject, isNew }).toString()}`,
     state,
   );
+  // The path changes after the first backup. Showing the loading state then would close an open restore dialog.
+  const last = useRef<SnapshotInfo[]>(null);
+  last.current = loaded.response ?? last.current;
+  const result = last.current ? { ...loaded, response: last.current } : loaded;
   const slots = new Set(
     result.response?.filter(({ Kind }) => Kind === "files").map(({ Slot }) => Slot),
   );
