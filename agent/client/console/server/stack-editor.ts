@@ -20,17 +20,7 @@ import type {
 } from "../messages/stacks.ts";
 import { nameField } from "./area.ts";
 import { diffEdit, planOf } from "./stack-diff.ts";
-
-const NO_SOURCE: StackSource = {
-  hasInputs: false,
-  isProject: false,
-  files: [],
-  variables: [],
-  references: [],
-  secrets: [],
-  built: [],
-  profiles: [],
-};
+import { NO_SOURCE } from "../model/stack-source.ts";
 
 export const uploadSchema = z.object({ name: nameField, base64: z.base64() });
 export const editSchema = z.object({

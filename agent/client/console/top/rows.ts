@@ -16,6 +16,7 @@ import {
 } from "../model/cluster-state.ts";
 import { percentText, rateText, sharesOf, sumOf, type UsageIndex } from "../model/usage.ts";
 import type { Cell, List, Row, View } from "./state.ts";
+import { compareNames } from "../model/name-order.ts";
 
 const URGENCY: Record<StatusLevel, number> = {
   critical: 5,
@@ -27,7 +28,6 @@ const URGENCY: Record<StatusLevel, number> = {
 };
 const UNKNOWN: Status = { level: "unknown", label: "Unknown" };
 const NO_VALUE: Cell = { text: "", value: -1 };
-const { compare } = new Intl.Collator(undefined, { numeric: true });
 
 /** A row with the rows that stay below it, whatever the order and the filter. */
 type Group = Row & { children?: Row[] };
@@ -59,7 +59,7 @@ function byColumn(column: number): (a: Row, b: Row) => number {
   return (a, b) => {
     const [first = NO_VALUE, second = NO_VALUE] = [a.cells[column], b.cells[column]];
     if (first.value === undefined || second.value === undefined)
-      return compare(first.text, second.text);
+      return compareNames(first.text, second.text);
     return second.value - first.value;
   };
 }

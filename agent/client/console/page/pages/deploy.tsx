@@ -53,18 +53,9 @@ import {
   textContent,
 } from "./stack-draft.ts";
 import { Comparison } from "./stack.tsx";
+import { NO_SOURCE } from "../../model/stack-source.ts";
 
 const STACKS = { title: "Stacks", to: "#stacks" };
-const NO_SOURCE: StackSource = {
-  hasInputs: false,
-  isProject: false,
-  files: [],
-  variables: [],
-  references: [],
-  secrets: [],
-  built: [],
-  profiles: [],
-};
 
 /** `name` is the stack to edit, or empty for a new stack. */
 export function DeployPage({ name }: { name: string }) {

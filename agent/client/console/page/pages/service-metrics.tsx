@@ -10,11 +10,11 @@ import { Button, Card, Empty, Facts, Loaded, Notice, useEvery } from "../ui/inde
 import { SeriesChart } from "../widgets/chart.tsx";
 import { tasksOf } from "../widgets/task-table.tsx";
 import { usagePoints } from "../widgets/usage.tsx";
+import { compareNames } from "../../model/name-order.ts";
 
 const PERIOD_MS = 5_000;
 /** The charts have this many colours. */
 const TASKS_SHOWN = 8;
-const COLLATOR = new Intl.Collator(undefined, { numeric: true });
 const CHARTS = [
   { title: "CPU", field: "cpus", unit: "percent", note: "of 1 CPU" },
   { title: "Memory", field: "memoryBytes", unit: "bytes" },
@@ -26,7 +26,7 @@ export function ServiceMetrics({ service }: { service: OverviewService }) {
   const [wantedFirst, setFirst] = useState(0);
   const running = tasksOf(service.id)
     .filter(({ state }) => state === "running")
-    .sort((a, b) => COLLATOR.compare(a.name, b.name));
+    .sort((a, b) => compareNames(a.name, b.name));
   const first = wantedFirst < running.length ? wantedFirst : 0;
   const shown = running.slice(first, first + TASKS_SHOWN);
   const query = shown.map(({ id }) => `task=${id}`).join("&");

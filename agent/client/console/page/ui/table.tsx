@@ -3,6 +3,7 @@
 import { type Child, useState } from "hono/jsx/dom";
 import { Button } from "./form.tsx";
 import { Empty } from "./status.tsx";
+import { compareNames } from "../../model/name-order.ts";
 
 export type Column<T> = {
   title: string;
@@ -33,8 +34,6 @@ export type TableProps<T> = {
   pageSize?: number;
 };
 
-const COLLATOR = new Intl.Collator(undefined, { numeric: true });
-
 /** Sorts the rows by a column. Rows without a value come last in both directions. */
 function sortRows<T>(
   rows: readonly T[],
@@ -49,7 +48,7 @@ function sortRows<T>(
       if (a === undefined || b === undefined)
         return Number(a === undefined) - Number(b === undefined);
       if (typeof a === "number" && typeof b === "number") return sign * (a - b);
-      return sign * COLLATOR.compare(String(a), String(b));
+      return sign * compareNames(String(a), String(b));
     })
     .map(({ row }) => row);
 }

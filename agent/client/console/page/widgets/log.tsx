@@ -19,6 +19,7 @@ import {
 } from "../ui/index.ts";
 import { LogLines, searchPattern } from "./log-lines.tsx";
 import { type LogSource, useLog } from "./use-log.ts";
+import { compareNames } from "../../model/name-order.ts";
 
 type LogProps = Omit<LogQuery, "since">;
 
@@ -75,7 +76,7 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
   const tasks = [...new Set([...lines.map((line) => line.task), task])]
     .filter((one) => one !== "")
     .map((one) => [one, log.labelOf(one)] as const)
-    .sort(([, a], [, b]) => compare(a, b));
+    .sort(([, a], [, b]) => compareNames(a, b));
   const tails = [...new Set([firstTail, 1_000, LOG_LINES_MAX])].sort((a, b) => a - b);
   const badge = badgeOf(log.status, paused !== undefined);
   return (
@@ -154,7 +155,6 @@ function Viewer({ kind, id, tail: firstTail }: LogProps) {
 
 let zone: string | undefined;
 const timeZone = () => (zone ??= new Intl.DateTimeFormat().resolvedOptions().timeZone);
-const { compare } = new Intl.Collator(undefined, { numeric: true });
 
 function badgeOf({ state }: LogStatus, isPaused: boolean): Status {
   if (state === "ended") return { level: "inactive", label: "Ended" };

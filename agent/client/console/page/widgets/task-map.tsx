@@ -5,18 +5,18 @@ import type { Status } from "../../../../health/alert.ts";
 import { nodeStatus, taskStatus } from "../../../../health/status.ts";
 import { count } from "../../model/cluster-state.ts";
 import { alertOf, Badge, href, statusRank, store } from "../ui/index.ts";
+import { compareNames } from "../../model/name-order.ts";
 
 /** Up to this many nodes get a tile that names their tasks. Beyond that, a node is a small square. */
 const TILES_MAX = 32;
 const TASKS_PER_TILE = 12;
-const COLLATOR = new Intl.Collator(undefined, { numeric: true });
 
 function levelOf({ level }: Status): string {
   return store.failure === "" ? level : "unknown";
 }
 
 export function TaskMap() {
-  const nodes = [...store.nodes.values()].sort((a, b) => COLLATOR.compare(a.name, b.name));
+  const nodes = [...store.nodes.values()].sort((a, b) => compareNames(a.name, b.name));
   const byNode = Map.groupBy(store.tasks.values(), ({ nodeId }) => nodeId);
   if (nodes.length > TILES_MAX) {
     return (
@@ -61,7 +61,7 @@ function Tile({ node, tasks }: { node: OverviewNode; tasks: readonly OverviewTas
     .filter(({ status }) => status.level !== "inactive")
     .sort(
       (a, b) =>
-        statusRank(a.status) - statusRank(b.status) || COLLATOR.compare(a.task.name, b.task.name),
+        statusRank(a.status) - statusRank(b.status) || compareNames(a.task.name, b.task.name),
     );
   const hidden = rated.length - TASKS_PER_TILE;
   return (
