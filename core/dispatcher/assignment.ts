@@ -77,6 +77,11 @@ export type ServiceEntry = {
   isStateful?: true;
   /** The HTTP routes that the service holds. Absent if it has none. */
   routes?: Route[];
+  /**
+   * Present exactly for a large service (../objects/subset.ts): the smallest number of its tasks that a node balances
+   * over. The service's endpoints are then unnamed.
+   */
+  subset?: number;
 };
 
 /**
@@ -113,7 +118,21 @@ export type EndpointEntry = {
    * resolve to this task.
    */
   isOutOfSlot?: true;
+  /**
+   * True for a task of a large service. `taskId` is then `unnamedId` of its first address, `name` is empty, and there
+   * are no aliases or hostnames. The RPC `find-endpoints` returns the full entry. When an address is reused, the same
+   * key can pass to another task, node or service without being removed in between.
+   */
+  isUnnamed?: true;
 };
+
+/** Returns the `taskId` of the unnamed endpoint that has this first address. Its key is `endpoint/<that ID>`. */
+export function unnamedId(first: { networkId: NetworkId; address: string }): string {
+  return `${first.address}@${first.networkId}`;
+}
+
+/** A search for tasks of large services, by a lower-case DNS name without a network suffix, or by an IP address. */
+export type EndpointQuery = { name: string } | { address: string };
 
 /** The cluster and node settings that a node's agent needs. */
 export type NodeSettings = {

@@ -3,6 +3,7 @@
  * derived from these declarations. Released versions use the names and fields, so never change them.
  */
 import { z } from "zod";
+import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Network } from "../../core/objects/network.ts";
 import type { NodeRole } from "../../core/objects/node.ts";
@@ -264,6 +265,16 @@ const PROTOCOL_METHODS = {
       /** For a network with a local driver: the config-only network that the caller's node must have. */
       configFrom?: string;
     }>(),
+  },
+  /**
+   * Returns the full entries of the unnamed endpoints that have this address or name: a task name, short container ID,
+   * hostname or slot name. The result covers all networks, and has at most 64 entries per service. Only the leader
+   * responds. Leaders up to version 0.2.0 lack the method, and send no unnamed endpoints.
+   */
+  "find-endpoints": {
+    role: "worker",
+    params: z.union([z.object({ name: shortText }), z.object({ address: shortText })]),
+    result: returns<{ endpoints: EndpointEntry[] }>(),
   },
   /** Looks up a network by ID, ID prefix or name. Older managers lack the method. */
   "find-network": {
