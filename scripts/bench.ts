@@ -1,52 +1,63 @@
 /**
- * Runs a benchmark: `bun scripts/bench.ts NAME [--json]`. Speed and memory are measured here rather than in tests.
- * Prints a table, or with --json one object `{ bench, machine, rows }`.
+ * Runs a benchmark: `bun scripts/bench.ts NAME [--quick] [--rounds N] [--json]`. Speed and memory are measured here
+ * rather than in tests. Each row is printed as soon as it is measured. With --json the rows go to standard error, and
+ * standard output gets one object `{ bench, machine, rows }` at the end.
  */
 import { cpus, totalmem } from "node:os";
 import { measureConsole } from "./bench/console.ts";
 import { measureDeploy } from "./bench/deploy.ts";
 import { measureDns } from "./bench/dns.ts";
+import { UsageError } from "./bench/flags.ts";
 import { measureFootprint } from "./bench/footprint.ts";
 import { measureIngress } from "./bench/ingress.ts";
 import { measureOrchestrate } from "./bench/orchestrate.ts";
 import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
+import { type BenchRow, formatRow, type Report } from "./bench/rows.ts";
 import { measureScale } from "./bench/scale.ts";
 import { measureVolume } from "./bench/volume.ts";
 
-export type BenchRow = { name: string; unit: string; ours: number; peer?: number; ratio?: number };
+export type { BenchRow };
 
-const BENCHES: Record<string, (flags: readonly string[]) => Promise<BenchRow[]>> = {
-  console: measureConsole,
-  deploy: measureDeploy,
-  dns: measureDns,
-  footprint: measureFootprint,
-  ingress: measureIngress,
-  orchestrate: measureOrchestrate,
-  mesh: measureMesh,
-  raft: measureRaft,
-  scale: measureScale,
-  volume: measureVolume,
-};
+type Bench = (flags: readonly string[], report: Report) => Promise<BenchRow[] | void>;
+
+const BENCHES = new Map<string, Bench>([
+  ["console", measureConsole],
+  ["deploy", measureDeploy],
+  ["dns", measureDns],
+  ["footprint", measureFootprint],
+  ["ingress", measureIngress],
+  ["orchestrate", measureOrchestrate],
+  ["mesh", measureMesh],
+  ["raft", measureRaft],
+  ["scale", measureScale],
+  ["volume", measureVolume],
+]);
 
 const [name = "", ...flags] = process.argv.slice(2);
-const bench = BENCHES[name];
-if (!bench) {
-  console.error(`Unknown benchmark "${name}": choose one of ${Object.keys(BENCHES).join(", ")}`);
+const isJson = flags.includes("--json");
+const rows: BenchRow[] = [];
+const report: Report = (row) => {
+  rows.push(row);
+  if (isJson) console.error(formatRow(row));
+  else console.log(formatRow(row));
+};
+try {
+  const bench = BENCHES.get(name);
+  if (!bench) {
+    const known = [...BENCHES.keys()].join(", ");
+    throw new UsageError(`Unknown benchmark "${name}": choose one of ${known}`);
+  }
+  for (const row of (await bench(flags, report)) ?? []) report(row);
+} catch (error) {
+  if (!(error instanceof UsageError)) throw error;
+  console.error(error.message);
   process.exit(2);
 }
-const rows = await bench(flags);
 const machine = {
   cpu: cpus()[0]?.model ?? "unknown",
   cores: cpus().length,
   memoryGiB: Math.round(totalmem() / 2 ** 30),
   bun: Bun.version,
 };
-if (flags.includes("--json")) {
-  console.log(JSON.stringify({ bench: name, machine, rows }));
-} else {
-  for (const row of rows) {
-    const peer = row.peer === undefined ? "" : `   peer ${row.peer}   ratio ${row.ratio ?? ""}`;
-    console.log(`${row.name.padEnd(44)} ${String(row.ours).padStart(10)} ${row.unit}${peer}`);
-  }
-}
+if (isJson) console.log(JSON.stringify({ bench: name, machine, rows }));

@@ -2,7 +2,15 @@
  * Builds the agent of another commit, for mixed-version tests. The commit is checked out into a temporary directory and
  * built with its own scripts. The binary is cached under `.tools/built/<commit>`.
  */
-import { existsSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { LONG_HANG_MS, run, tryRun } from "./lab/command.ts";
@@ -52,6 +60,36 @@ export async function checkOut(commit: string, dir: string): Promise<void> {
   await run(["git", "-C", dir, "checkout", "--quiet", "--detach", found.name]);
 }
 
+/** Gives a checkout the npm packages of its own lock file. */
+async function installPackages(source: string): Promise<void> {
+  // setup.sh reuses these packages if the commit has the same lock file, and installs others if not.
+  const packages = join(source, "node_modules");
+  if (!existsSync(packages)) {
+    rmSync(packages, { force: true });
+    symlinkSync(join(ROOT, "node_modules"), packages);
+  }
+  writeFileSync(join(source, ".git/info/exclude"), "/node_modules\n");
+  await run([join(source, "scripts/setup.sh"), "--build-only"], { timeoutMs: LONG_HANG_MS });
+}
+
+/**
+ * Returns a directory with the commit's source and packages, which is cached under `.tools/sources/<commit>`.
+ * @throws {Error} when this clone lacks the commit.
+ */
+export async function sourceOfCommit(commit: string): Promise<string> {
+  const found = await findCommit(commit);
+  if ("problem" in found) throw new Error(`Cannot check out another commit: ${found.problem}`);
+  const source = join(ROOT, ".tools/sources", found.name.slice(0, COMMIT_DIGITS));
+  if (!existsSync(source)) {
+    // Check out under another name first, so that an interrupted checkout does not look complete.
+    const partial = `${source}.${process.pid}`;
+    await checkOut(found.name, partial);
+    renameSync(partial, source);
+  }
+  await installPackages(source);
+  return source;
+}
+
 /**
  * Returns the path of the commit's binary, building it unless it is cached.
  * @throws {Error} when this clone lacks the commit or the build fails.
@@ -71,10 +109,7 @@ export async function buildCommit(
   try {
     const source = join(workDir, "source");
     await checkOut(found.name, source);
-    // setup.sh reuses these packages if the commit has the same lock file, and installs others if not.
-    symlinkSync(join(ROOT, "node_modules"), join(source, "node_modules"));
-    writeFileSync(join(source, ".git/info/exclude"), "/node_modules\n");
-    await run([join(source, "scripts/setup.sh"), "--build-only"], { timeoutMs: LONG_HANG_MS });
+    await installPackages(source);
     mkdirSync(targetDir, { recursive: true });
     const bun = join(source, "node_modules/.bin/bun");
     const build = [bun, join(source, "scripts/build.ts"), "--outfile", target];

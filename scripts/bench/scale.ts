@@ -3,22 +3,21 @@
  * loopback. All tasks belong to one service with a published port on one overlay network, so every host must learn of
  * every task. More services are used only if the tasks exceed the limit of one.
  *
- * Flags: `--hosts N`, `--tasks N`, `--managers N` (default 3), `--heartbeat SECONDS` (default 1, as in shoal; Docker
- * Swarm uses 5) and `--timeout SECONDS` per step.
+ * Flags: `--hosts N`, `--tasks N`, `--managers N` (default 3), `--against COMMIT` (also measures that commit, as the
+ * peer), `--rollout-only` (stops once all tasks run), `--heartbeat SECONDS` (default: shoal's own; Docker Swarm uses 5)
+ * and `--timeout SECONDS`, after which the benchmark gives up on a step.
  */
 import { join } from "node:path";
-import { parseArgs } from "node:util";
 import { systemRandom } from "../../agent/host/random.ts";
 import { newId } from "../../core/ids.ts";
 import { type ServiceSpec, TASKS_PER_SERVICE_MAX } from "../../core/objects/service.ts";
 import type { StoreAction } from "../../core/store/action.ts";
-import { encodeProposal } from "../../core/store/proposal.ts";
-import { connectRpc } from "../../net/rpc/client.ts";
-import { networkDraft } from "../../test/core/store/objects.ts";
-import type { BenchRow } from "../bench.ts";
 import { waitAtMost, waitFor } from "../lab/command.ts";
-import { processorMs, type ShoalCluster, type ShoalMember, startShoal } from "./raft-cluster.ts";
+import { countOf, parseFlags } from "./flags.ts";
+import { processorMs, type ShoalCluster } from "./raft-cluster.ts";
+import { costRow, type Measure, repeat, type Report } from "./rows.ts";
 import type { AgentsReport, AgentsStart } from "./scale-agents.ts";
+import { OWN_PARTS, partsOfCommit, type ScaleParts } from "./scale-parts.ts";
 import { inWorkDir } from "./workplace.ts";
 
 const WAIT = { intervalMs: 20 } as const;
@@ -29,55 +28,68 @@ const LARGE_TASKS = 3;
 const PROGRESS_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 20_000;
 const WRITE_RETRY_MS = 20;
+const STEP_TIMEOUT_S_MIN = 300;
+/** A rollout that is slower than this counts as stuck. */
+const TASKS_PER_SECOND_MIN = 100;
 
 type Fleet = { report(): AgentsReport; start(start: AgentsStart): void; stop(): Promise<void> };
 
-export async function measureScale(flags: readonly string[]): Promise<BenchRow[]> {
-  const { values } = parseArgs({
-    args: flags.filter((flag) => flag !== "--json"),
-    options: {
-      hosts: { type: "string", default: "300" },
-      tasks: { type: "string", default: "3000" },
-      managers: { type: "string", default: "3" },
-      heartbeat: { type: "string", default: "1" },
-      timeout: { type: "string", default: "300" },
-    },
+export async function measureScale(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, {
+    hosts: { type: "string" },
+    tasks: { type: "string" },
+    managers: { type: "string" },
+    heartbeat: { type: "string" },
+    timeout: { type: "string" },
+    against: { type: "string" },
+    "rollout-only": { type: "boolean" },
   });
-  const countOf = (name: keyof typeof values) => {
-    const count = Number(values[name]);
-    if (Number.isInteger(count) && count >= 1) return count;
-    throw new Error(`--${name} takes a positive integer, not "${values[name]}"`);
+  const tasks = countOf("tasks", values.tasks, values.quick ? 1_000 : 3_000);
+  const timeoutS = Math.max(STEP_TIMEOUT_S_MIN, tasks / TASKS_PER_SECOND_MIN);
+  const settings = {
+    hosts: countOf("hosts", values.hosts, values.quick ? 100 : 300),
+    tasks,
+    timeoutMs: countOf("timeout", values.timeout, timeoutS) * 1_000,
+    isRolloutOnly: values["rollout-only"] === true,
   };
-  const sizes = { hosts: countOf("hosts"), tasks: countOf("tasks") };
-  const timeoutMs = countOf("timeout") * 1_000;
-  return inWorkDir(async (dir, onEnd) => {
-    const shoal = await startShoal(join(dir, "shoal"), {
-      managerCount: countOf("managers"),
-      heartbeatMs: countOf("heartbeat") * 1_000,
-    });
-    onEnd(() => shoal.stop());
-    const fleet = startFleet();
-    onEnd(() => fleet.stop());
-    return measure({ shoal, fleet, timeoutMs, ...sizes });
-  });
+  const cluster = {
+    managerCount: countOf("managers", values.managers, 3),
+    ...(values.heartbeat === undefined
+      ? {}
+      : { heartbeatMs: countOf("heartbeat", values.heartbeat, 0) * 1_000 }),
+  };
+  const rounds = countOf("rounds", values.rounds, 1);
+  const measureWith =
+    (parts: ScaleParts): Measure =>
+    (report) =>
+      inWorkDir(async (dir, onEnd) => {
+        const shoal = await parts.startShoal(join(dir, "shoal"), cluster);
+        onEnd(() => shoal.stop());
+        const fleet = startFleet(parts.agentsScript);
+        onEnd(() => fleet.stop());
+        await measure({ shoal, fleet, parts, ...settings }, report);
+      });
+  const { against } = values;
+  const peer =
+    against === undefined
+      ? undefined
+      : { name: against, measure: measureWith(await partsOfCommit(against)) };
+  await repeat({ rounds, report }, measureWith(OWN_PARTS), peer);
 }
 
 type Bench = {
   shoal: ShoalCluster;
   fleet: Fleet;
+  parts: ScaleParts;
   hosts: number;
   tasks: number;
   timeoutMs: number;
+  isRolloutOnly: boolean;
 };
 
-async function measure(bench: Bench): Promise<BenchRow[]> {
+async function measure(bench: Bench, report: Report): Promise<void> {
   const { shoal, fleet, hosts, tasks } = bench;
-  const rows: BenchRow[] = [];
-  const add = (name: string, unit: string, value: number) => {
-    const ours = Math.round(value * 100) / 100;
-    console.error(`${name}: ${ours} ${unit}`);
-    rows.push({ name, unit, ours });
-  };
+  const add = (name: string, unit: string, value: number) => report(costRow(name, unit, value));
   /** Runs one step and records its duration, the elections, each manager's CPU time and the bytes sent. */
   const step = async (name: string, run: () => Promise<void>) => {
     const up = shoal.members.filter(({ isUp }) => isUp);
@@ -96,6 +108,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
       add(`… CPU time of a ${role}`, "s", usedMs / 1_000);
     }
     add("… bytes to each host", "kB", (fleet.report().bytes - bytesBefore) / hosts / 1_000);
+    add("… memory of the leader", "MiB", shoal.residentMiB(leader));
   };
   const until = async (what: string, isSo: () => boolean) => {
     const progress = setInterval(() => {
@@ -125,8 +138,8 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
   );
   const [smallId, smallNetworkId] = [newId(systemRandom), newId(systemRandom)];
   await propose(bench, [
-    networkAction(networkId, "big", 64),
-    networkAction(smallNetworkId, "small", 96),
+    networkAction(bench, networkId, "big", 64),
+    networkAction(bench, smallNetworkId, "small", 96),
   ]);
   await step(`${tasks} tasks run, every host balances over all`, async () => {
     for (const [at, id] of bigIds.entries()) {
@@ -142,6 +155,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
     const readyOf = (id: string) => fleet.report().ready[id] ?? 0;
     await until("all endpoints", () => sumOf(bigIds.map(readyOf)) === tasks);
   });
+  if (bench.isRolloutOnly) return;
 
   const small = { replicas: SMALL_SERVICE_TASKS, networkId: smallNetworkId };
   const first = serviceSpec("small", { ...small, image: "small:1" });
@@ -180,16 +194,16 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
     add(
       `memory of a ${member.status?.isLeader ? "leader" : "follower"}`,
       "MiB",
-      memoryOf(bench, member),
+      shoal.residentMiB(member),
     );
   }
-  if (shoal.members.length < 3) return rows;
+  if (shoal.members.length < 3) return;
   await until("every host to be connected", () => fleet.report().connected === hosts);
   const lostBefore = fleet.report().lost;
   await step("leader killed, until every host has a session again", async () => {
     const startedMs = performance.now();
     await shoal.kill(await shoal.leader());
-    await propose(bench, [networkAction(newId(systemRandom), "after", 128)]);
+    await propose(bench, [networkAction(bench, newId(systemRandom), "after", 128)]);
     add("leader killed, until the next write", "s", (performance.now() - startedMs) / 1_000);
     await until("all sessions to end", () => fleet.report().lost - lostBefore >= hosts);
     await until("all sessions", () => fleet.report().connected === hosts);
@@ -197,10 +211,7 @@ async function measure(bench: Bench): Promise<BenchRow[]> {
   add("tasks that run after it", "", runningOf(shoal, "big:1"));
   add("sessions lost beyond one per host", "", fleet.report().lost - lostBefore - hosts);
   console.error(fleet.report().reasons);
-  return rows;
 }
-
-const memoryOf = ({ shoal }: Bench, member: ShoalMember) => shoal.residentMiB(member);
 
 const sumOf = (counts: readonly number[]) => counts.reduce((sum, count) => sum + count, 0);
 
@@ -213,11 +224,11 @@ function runningOf(shoal: ShoalCluster, image: string): number {
   return Math.max(...up.map(({ running }) => running[image] ?? 0));
 }
 
-function networkAction(id: string, name: string, block: number): StoreAction {
+function networkAction({ parts }: Bench, id: string, name: string, block: number): StoreAction {
   const [subnet, gateway] = [`10.${block}.0.0/11`, `10.${block}.0.1`];
   const place = { subnet, gateway };
   const IPAM = { Driver: "default", Config: [{ Subnet: subnet, Gateway: gateway }] };
-  const object = networkDraft(id, { Name: name, IPAM }, place);
+  const object = parts.networkDraft(id, { Name: name, IPAM }, place);
   return { type: "create", table: "network", object };
 }
 
@@ -235,7 +246,8 @@ function serviceSpec(
 }
 
 /** Proposes the actions as the API does, retrying until a leader accepts them. */
-async function propose({ shoal }: Bench, actions: StoreAction[]): Promise<void> {
+async function propose({ shoal, parts }: Bench, actions: StoreAction[]): Promise<void> {
+  const { connectRpc, encodeProposal } = parts;
   const tls = await shoal.issue("load");
   const data = encodeProposal({ id: newId(systemRandom), atMs: Date.now(), mode: "all", actions });
   const write = async () => {
@@ -259,7 +271,7 @@ async function propose({ shoal }: Bench, actions: StoreAction[]): Promise<void> 
   });
 }
 
-function startFleet(): Fleet {
+function startFleet(script: string): Fleet {
   let last: AgentsReport = {
     joined: 0,
     connected: 0,
@@ -268,7 +280,7 @@ function startFleet(): Fleet {
     ready: {},
     reasons: {},
   };
-  const child = Bun.spawn([process.execPath, join(import.meta.dir, "scale-agents.ts")], {
+  const child = Bun.spawn([process.execPath, script], {
     stdin: "ignore",
     stdout: "inherit",
     stderr: "inherit",
