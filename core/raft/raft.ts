@@ -245,6 +245,11 @@ export type Raft = {
   electionTimeout: number;
   /** True if the connection to the leader broke and no message from the leader has arrived since. */
   isLeaderSuspect: boolean;
+  preVotes: Map<NodeId, boolean>;
+  /**
+   * The votes in this node's election for the current term. They are kept during a retry's pre-vote, so that votes that
+   * were only slow still win the election.
+   */
   votes: Map<NodeId, boolean>;
 
   // The following fields are used only by a leader.
@@ -327,6 +332,7 @@ export function createRaft(
     electionElapsed: 0,
     electionTimeout: 0,
     isLeaderSuspect: false,
+    preVotes: new Map(),
     votes: new Map(),
     progress: new Map(),
     noopIndex: 0,
@@ -459,7 +465,7 @@ function randomizeElectionTimeout(raft: Raft): void {
 
 /**
  * Chooses a short random timeout for retrying an election, after a split vote or a premature campaign. A long wait
- * would be pointless, because votes arrive within a round trip or not at all. A retry cannot disrupt a working leader,
+ * would be pointless, because votes that arrive during the retry still count. A retry cannot disrupt a working leader,
  * because it starts with a pre-vote.
  */
 function randomizeRetryTimeout(raft: Raft): void {
@@ -532,8 +538,9 @@ function campaign(raft: Raft, kind: "pre-vote" | "vote" | "forced-vote"): void {
   raft.isStatusChanged = true;
   raft.electionElapsed = 0;
   randomizeRetryTimeout(raft);
-  raft.votes.clear();
-  raft.votes.set(raft.nodeId, true);
+  const votes = kind === "pre-vote" ? raft.preVotes : raft.votes;
+  votes.clear();
+  votes.set(raft.nodeId, true);
   if (kind === "pre-vote") {
     raft.role = "pre-candidate";
   } else {
@@ -553,15 +560,15 @@ function campaign(raft: Raft, kind: "pre-vote" | "vote" | "forced-vote"): void {
         : { type: "vote", term: raft.term, ...position, isForced: kind === "forced-vote" },
     );
   }
-  countVotes(raft);
+  countVotes(raft, votes);
 }
 
-function countVotes(raft: Raft): void {
-  const result = voteResult(raft.voters, raft.votes);
+function countVotes(raft: Raft, votes: ReadonlyMap<NodeId, boolean>): void {
+  const result = voteResult(raft.voters, votes);
   if (result === "pending") return;
   if (result === "lost") {
     becomeFollower(raft, raft.term, undefined);
-  } else if (raft.role === "pre-candidate") {
+  } else if (votes === raft.preVotes) {
     campaign(raft, "vote");
   } else {
     becomeLeader(raft);
@@ -569,7 +576,7 @@ function countVotes(raft: Raft): void {
 }
 
 function becomeLeader(raft: Raft): void {
-  assert(raft.role === "candidate", `A ${raft.role} cannot become leader`);
+  assert(raft.votedFor === raft.nodeId, "Only a candidate of this term can become leader");
   raft.role = "leader";
   raft.leaderId = raft.nodeId;
   raft.isStatusChanged = true;
@@ -794,6 +801,9 @@ function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote"
       term: isGranted ? message.term : raft.term,
       isGranted,
     });
+    // Two members whose pre-votes cross would both campaign and split the vote, so one of them gives way.
+    if (isGranted && raft.role === "pre-candidate" && isPreferred(raft, from, message))
+      becomeFollower(raft, raft.term, undefined);
     return;
   }
   if (isGranted) {
@@ -803,17 +813,25 @@ function stepVoteRequest(raft: Raft, from: NodeId, message: MessageOf<"pre-vote"
   send(raft, from, { type: "vote-response", term: raft.term, isGranted });
 }
 
+/** Reports whether a rival whose log is up to date takes precedence: it has a longer log, or else a lower node ID. */
+function isPreferred(raft: Raft, rival: NodeId, position: MessageOf<"pre-vote" | "vote">): boolean {
+  const { log } = raft;
+  const isSameLog = position.lastTerm === lastTerm(log) && position.lastIndex === lastIndex(log);
+  return !isSameLog || rival < raft.nodeId;
+}
+
 function stepVoteResponse(
   raft: Raft,
   from: NodeId,
   message: MessageOf<"pre-vote-response" | "vote-response">,
 ): void {
   const isPreVote = message.type === "pre-vote-response";
-  if (raft.role !== (isPreVote ? "pre-candidate" : "candidate")) return;
+  if (isPreVote ? raft.role !== "pre-candidate" : raft.votes.size === 0) return;
   // Ignore a granted pre-vote if it is not for the term that this node requested, because it is stale.
   if (isPreVote && message.isGranted && message.term !== raft.term + 1) return;
-  if (!raft.votes.has(from)) raft.votes.set(from, message.isGranted);
-  countVotes(raft);
+  const votes = isPreVote ? raft.preVotes : raft.votes;
+  if (!votes.has(from)) votes.set(from, message.isGranted);
+  countVotes(raft, votes);
 }
 
 /**
