@@ -3,7 +3,7 @@
  * disk blocks the main thread for 0.4 s, while iterating over them here takes 0.02 s. The cache is built on first use,
  * follows applied changes, and is dropped when unused.
  */
-import type { ServiceId } from "../../core/ids.ts";
+import type { ServiceId, TaskId } from "../../core/ids.ts";
 import type { Certificate } from "../../core/objects/certificate.ts";
 import type { Cluster } from "../../core/objects/cluster.ts";
 import type { NodeObject } from "../../core/objects/node.ts";
@@ -14,6 +14,7 @@ import type { Task } from "../../core/objects/task.ts";
 import type { Volume } from "../../core/objects/volume.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterView, TaskView } from "../../core/store/view.ts";
+import type { ChangedTasks } from "../../core/threads/protocol.ts";
 
 /** Longer than Prometheus's default scrape interval. */
 const CACHE_IDLE_MS = 90_000;
@@ -40,7 +41,9 @@ export type FailedStack = Pick<Stack, "id" | "version" | "updatedAtMs"> & {
 export type CacheDeps = {
   read<T>(read: (view: ClusterView) => T): Promise<T>;
   /** The handler is called without an argument when the whole state has been replaced. */
-  onChanges(handler: (changes?: readonly Change[]) => void): () => void;
+  onChanges(
+    handler: (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void,
+  ): () => void;
 };
 
 type Cache = {
@@ -49,6 +52,8 @@ type Cache = {
   services: Map<string, Service>;
   tasks: Map<ServiceId, TaskList>;
   standbys: Map<ServiceId, TaskList>;
+  /** The tasks that have changed since the last read, with their services. The next read loads them again. */
+  staleTasks: Map<TaskId, ServiceId>;
   cluster: Cluster | undefined;
   certificates: Map<string, Certificate>;
   operations: Map<string, Operation>;
@@ -76,10 +81,10 @@ export function createClusterCache(
   };
   return async () => {
     const current = await deps.read((view) => {
-      if (cache) return cache;
+      if (cache) return reloadStaleTasks(cache, view);
       const created = buildCache(view);
-      unsubscribe = deps.onChanges((changes) => {
-        if (changes) applyChanges(created, changes);
+      unsubscribe = deps.onChanges((changes, tasks = []) => {
+        if (changes) applyChanges(created, changes, tasks);
         else dropCache();
       });
       cache = created;
@@ -98,6 +103,7 @@ function buildCache(view: ClusterView): Cache {
     services: byId(view.services()),
     tasks: new Map(),
     standbys: new Map(),
+    staleTasks: new Map(),
     cluster: view.cluster(),
     certificates: byId(view.certificates()),
     operations: byId(view.operations()),
@@ -113,7 +119,11 @@ function byId<T extends { id: string }>(objects: readonly T[]): Map<string, T> {
   return new Map(objects.map((object) => [object.id, object]));
 }
 
-function applyChanges(cache: Cache, changes: readonly Change[]): void {
+function applyChanges(
+  cache: Cache,
+  changes: readonly Change[],
+  tasks: readonly ChangedTasks[],
+): void {
   for (const change of changes) {
     // Skip changes that the initial snapshot already contains.
     if (change.index <= cache.index) continue;
@@ -132,6 +142,22 @@ function applyChanges(cache: Cache, changes: readonly Change[]): void {
   // Remember the last Raft index applied. This is safe because changes arrive in order, and all changes of one Raft
   // entry arrive in the same batch.
   cache.index = Math.max(cache.index, changes.at(-1)?.index ?? 0);
+  for (const { serviceId, index, states } of tasks) {
+    for (const id of states.keys()) cache.staleTasks.set(id, serviceId);
+    cache.index = Math.max(cache.index, index);
+  }
+}
+
+function reloadStaleTasks(cache: Cache, view: ClusterView): Cache {
+  for (const [id, serviceId] of cache.staleTasks) {
+    const task = view.task(id);
+    const known =
+      cache.tasks.get(serviceId)?.byId.get(id) ?? cache.standbys.get(serviceId)?.byId.get(id);
+    if (known) putTask(cache, known, true);
+    if (task) putTask(cache, task, false);
+  }
+  cache.staleTasks.clear();
+  return cache;
 }
 
 function put<T extends { id: string }>(

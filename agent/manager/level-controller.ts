@@ -29,7 +29,8 @@ export function startLevelController(options: {
   const check = async () => {
     const { cluster, level, currentLevel } = manager.readLocal((view) => ({
       cluster: view.cluster(),
-      level: Math.min(commonLevel(view) ?? 0, ownLevel),
+      // Finding the managers reads all nodes, so skip it if the level cannot rise.
+      level: clusterLevel(view) < ownLevel ? Math.min(commonLevel(view) ?? 0, ownLevel) : ownLevel,
       currentLevel: clusterLevel(view),
     }));
     if (!manager.status().isLeader || !cluster || level <= currentLevel) {

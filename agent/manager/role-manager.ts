@@ -9,10 +9,16 @@
 import { ClusterError } from "../../core/errors.ts";
 import { majority } from "../../core/raft/quorum.ts";
 import type { NodeId } from "../../core/ids.ts";
+import type { Change } from "../../core/store/action.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "./manager.ts";
 
 const PERIOD_MS = 1_000;
+
+/** Reports whether the change may give the role manager work. Joins and status changes do not. */
+export function affectsRoles({ table, kind, object }: Change): boolean {
+  return table === "node" && (kind === "remove" || object.role !== object.spec.Role);
+}
 
 export function startRoleManager(options: { manager: Manager; nodeId: NodeId; log: Logger }): {
   wake(): void;

@@ -74,9 +74,14 @@ export function createNodeSessions(options: {
   const { manager, callers, namedManagers, vault, log } = options;
   /** Open sessions by ID. Bounded by the server's connection limit. */
   const sessions = new Map<string, NodeSession>();
-  const removeSessionsOf = (nodeId: NodeId) => {
-    for (const [id, session] of sessions) if (session.nodeId === nodeId) sessions.delete(id);
+  const sessionIdByNode = new Map<NodeId, string>();
+  const removeSession = (sessionId: string): NodeSession | undefined => {
+    const session = sessions.get(sessionId);
+    sessions.delete(sessionId);
+    if (session) sessionIdByNode.delete(session.nodeId);
+    return session;
   };
+  const removeSessionOf = (nodeId: NodeId) => removeSession(sessionIdByNode.get(nodeId) ?? "");
   /**
    * Returns the calling node's session.
    * @throws {ClusterError} with code `not-found` if the session has ended or belongs to another node.
@@ -116,9 +121,7 @@ export function createNodeSessions(options: {
     if (!session.connection.note("assignments", { sessionId, message })) session.connection.close();
   };
   const endSession = ({ sessionId, reason }: Extract<StateOutput, { type: "session-end" }>) => {
-    const session = sessions.get(sessionId);
-    sessions.delete(sessionId);
-    session?.connection.note("session-end", { sessionId, reason });
+    removeSession(sessionId)?.connection.note("session-end", { sessionId, reason });
   };
 
   return {
@@ -131,12 +134,13 @@ export function createNodeSessions(options: {
         const { id: nodeId } = await callers.node(connection);
         const { peer, level, peerAheadMs } = connection;
         const sessionId = Buffer.from(options.random.bytes(16)).toString("hex");
-        removeSessionsOf(nodeId);
+        removeSessionOf(nodeId);
         // Register the session before opening it in the state thread, because that thread sends the node's assignments
         // immediately after its response.
         sessions.set(sessionId, { nodeId, connection, generation: 0 });
+        sessionIdByNode.set(nodeId, sessionId);
         connection.onClose(() => {
-          if (!sessions.delete(sessionId)) return;
+          if (!removeSession(sessionId)) return;
           manager.state.notify({ type: "session-close", sessionId });
         });
         const response = await manager.state.request({
@@ -194,7 +198,7 @@ export function createNodeSessions(options: {
         callers.requireLeader();
         const farewell = isUpgrade && sentReason === "restarts" ? "upgrades" : sentReason;
         const { id: nodeId } = await callers.node(connection);
-        removeSessionsOf(nodeId);
+        removeSessionOf(nodeId);
         await manager.state.request({ type: "farewell", nodeId, farewell });
         log.info({ node: nodeId, farewell }, "A node reported that its agent is stopping");
         return {};
@@ -227,8 +231,7 @@ export function createNodeSessions(options: {
         manager.state.notify({ type: "heartbeat", nodeId, sessionId, nowMs: Date.now() });
       }
     },
-    sessionOf: (nodeId) =>
-      [...sessions.values()].find((session) => session.nodeId === nodeId)?.connection,
+    sessionOf: (nodeId) => sessions.get(sessionIdByNode.get(nodeId) ?? "")?.connection,
   };
 }
 

@@ -137,13 +137,12 @@ export function startManagerServices(
       if (output.type !== "applied") return;
       clusterEvents.take(output.changes);
       operations.take(output.changes);
-      deployments.take(output.changes);
+      deployments.take(output.changes, output.tasks);
       notifications.take(output.changes);
       eventLog.recordChanges(output.changes);
-      for (const listener of changeListeners) listener(output.changes);
+      for (const listener of changeListeners) listener(output.changes, output.tasks);
       specVersions.take(output.changes);
-      if (output.changes.some(({ table }) => table === "task" || table === "service"))
-        tasksChanged();
+      if (output.tasks || output.changes.some(({ table }) => table === "service")) tasksChanged();
     },
     clusterChanged: () => {
       lockController.wake();

@@ -3,6 +3,7 @@ import { ClusterError, reasonOf } from "../../core/errors.ts";
 import { STACK_LABEL, type Stack } from "../../core/objects/stack.ts";
 import type { Change } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
+import type { ChangedTasks } from "../../core/threads/protocol.ts";
 import type { Logger } from "../host/logger.ts";
 import type { Manager } from "../manager/manager.ts";
 import type { PlanTools } from "../stacks/plan-draft.ts";
@@ -19,7 +20,7 @@ export type SupervisorDeps = {
   log: Logger;
 };
 export type Supervisor = {
-  take(changes: readonly Change[]): void;
+  take(changes: readonly Change[], tasks?: readonly ChangedTasks[]): void;
   /** Call at startup, and when the Raft status has changed. */
   checkLeadership(): void;
   stop(): void;
@@ -108,7 +109,7 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
   };
 
   return {
-    take: (changes) => {
+    take: (changes, tasks = []) => {
       if (leaderTerm === undefined) return;
       for (const { table, kind, object } of changes) {
         if (table === "stack") {
@@ -122,6 +123,12 @@ export function startSupervisor({ manager, tools, log }: SupervisorDeps): Superv
           for (const { watch } of entries.values()) watch?.notice();
         }
       }
+      if (entries.size === 0 || tasks.length === 0) return;
+      const services = manager.readLocal((view) =>
+        tasks.map((each) => view.service(each.serviceId)),
+      );
+      for (const service of services)
+        entries.get(service?.spec.Labels?.[STACK_LABEL] ?? "")?.watch?.notice();
     },
     checkLeadership,
     stop: () => {

@@ -20,6 +20,7 @@ import type {
   StateOutput,
   StateToConsensus,
 } from "../threads/protocol.ts";
+import { publishedChanges } from "./published-changes.ts";
 import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
 
 /**
@@ -300,7 +301,12 @@ function createPublisher({ store, time, toMain, toConsensus }: StateLoopDeps) {
     if (store.appliedIndex === publishedIndex) return;
     store.persist();
     publishedIndex = store.appliedIndex;
-    toMain({ type: "applied", index: publishedIndex, ...pending });
+    toMain({
+      type: "applied",
+      index: publishedIndex,
+      ...pending,
+      ...publishedChanges(pending.changes),
+    });
     pending = { outcomes: [], changes: [] };
     reportApplied();
   };

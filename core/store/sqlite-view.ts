@@ -1,6 +1,7 @@
 /** A `ClusterView` over state.db. Each read runs one indexed query and parses the result on demand. */
 import type { Database } from "bun:sqlite";
 import type { RaftIndex } from "../ids.ts";
+import type { NodeObject } from "../objects/node.ts";
 import type { TableName, Tables } from "./action.ts";
 import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import type { ClusterView } from "./view.ts";
@@ -46,14 +47,32 @@ export function createSqliteView(
     const find = prepareGet(table, "name = ?");
     return (name: string) => find(encoding.nameOf(name));
   };
+  const readNode = prepareGet("node", "id = ?");
+  const nodeVersions = database.query<Omit<Body, "body">, []>(
+    "SELECT id, version FROM node ORDER BY id",
+  );
+  let known = { index: -1, list: [] as NodeObject[] };
+  /**
+   * Lists the nodes, and parses only those that have changed since the last call. Several controllers list all nodes
+   * every few seconds, and decrypting thousands of them each time would keep the main thread busy.
+   */
+  const nodesAt = (index: RaftIndex): readonly NodeObject[] => {
+    if (known.index === index) return known.list;
+    const byId = new Map(known.list.map((node) => [node.id, node]));
+    const list = nodeVersions.all().flatMap(({ id, version }) => {
+      const node = byId.get(id);
+      return node?.version === version ? node : (readNode(id) ?? []);
+    });
+    known = { index, list };
+    return list;
+  };
   const clusters = prepareList("cluster");
   const ofService = prepareList("task", "service_id = ?");
   const volumesNamed = prepareList("volume", "name = ?");
   const volumesBetween = prepareList("volume", "id >= ? AND id < ?");
-  const reads: Omit<ClusterView, "index"> = {
+  const reads: Omit<ClusterView, "index" | "nodes"> = {
     cluster: () => clusters()[0],
-    node: prepareGet("node", "id = ?"),
-    nodes: prepareList("node"),
+    node: readNode,
     network: prepareGet("network", "id = ?"),
     networkByName: byName("network"),
     networks: prepareList("network"),
@@ -96,6 +115,7 @@ export function createSqliteView(
     at: (index) => ({
       ...reads,
       node: memoize(reads.node),
+      nodes: () => nodesAt(index),
       service: memoize(reads.service),
       index,
     }),

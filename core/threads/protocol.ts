@@ -10,9 +10,9 @@ import type { NodeMeshIdentity } from "../allocator/node-index.ts";
 import type { ShutdownReason } from "../dispatcher/absence.ts";
 import type { AssignmentsMessage, CachedAssignments } from "../dispatcher/assignment.ts";
 import type { ErrorBody } from "../errors.ts";
-import type { NodeId, RaftIndex, UnixMs } from "../ids.ts";
+import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
-import type { TaskStatus } from "../objects/task.ts";
+import type { TaskState, TaskStatus } from "../objects/task.ts";
 import type { Change, Outcome } from "../store/action.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
 
@@ -298,6 +298,13 @@ export type StateResponse =
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array }
   | { type: "done" };
 
+/** The tasks of one service that have changed, up to the entry at `index`. A removed task's state is undefined. */
+export type ChangedTasks = {
+  serviceId: ServiceId;
+  index: RaftIndex;
+  states: Map<TaskId, TaskState | undefined>;
+};
+
 export type StateOutput =
   /**
    * Reports that entries up to `index` were written to state.db. `outcomes` has the result of every proposal among
@@ -307,7 +314,10 @@ export type StateOutput =
       type: "applied";
       index: RaftIndex;
       outcomes: { proposalId: string; outcome: Outcome }[];
+      /** All changes, except the routine changes of tasks (leader/published-changes.ts). */
       changes: Change[];
+      /** Lists every changed task. Absent if no task has changed. */
+      tasks?: ChangedTasks[];
     }
   | { type: "restored"; index: RaftIndex }
   /** An assignment message for a node. The main thread must forward these messages to the node's session in order. */

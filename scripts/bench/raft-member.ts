@@ -17,7 +17,9 @@ import { systemRandom } from "../../agent/host/random.ts";
 import { assert } from "../../core/assert.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { decodeProposal } from "../../core/store/proposal.ts";
-import type { Change, Proposal } from "../../core/store/action.ts";
+import type { Proposal } from "../../core/store/action.ts";
+import type { ClusterView } from "../../core/store/view.ts";
+import type { ChangedTasks } from "../../core/threads/protocol.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc } from "../../net/rpc/client.ts";
 import { createPool } from "../../net/rpc/pool.ts";
@@ -75,8 +77,10 @@ async function main(config: MemberConfig): Promise<void> {
       },
       onStateOutput: (output) => {
         holder.rpc?.onStateOutput(output);
-        holder.relays?.nodesChanged();
-        if (output.type === "applied") running.take(output.changes);
+        if (output.type !== "applied") return;
+        const { changes, tasks } = output;
+        if (changes.some(({ table }) => table === "node")) holder.relays?.nodesChanged();
+        if (tasks) holder.manager?.readLocal((view) => running.take(tasks, view));
       },
       onStatus: (status) => {
         process.send?.({ type: "status", status });
@@ -166,6 +170,7 @@ async function main(config: MemberConfig): Promise<void> {
 /** Counts running tasks per image and reports the counts shortly after each change. */
 function countRunning(tell: (images: Record<string, number>) => void) {
   const imageOf = new Map<string, string>();
+  const firstImages = new Map<string, string | undefined>();
   let timer: Timer | undefined;
   const count = () => {
     timer = undefined;
@@ -174,15 +179,18 @@ function countRunning(tell: (images: Record<string, number>) => void) {
     tell(images);
   };
   return {
-    take: (changes: readonly Change[]) => {
-      for (const change of changes) {
-        if (change.table !== "task") continue;
-        const { spec, status } = change.object;
-        if (change.kind !== "remove" && status.state === "running") {
-          imageOf.set(change.id, spec.ContainerSpec.Image);
-        } else imageOf.delete(change.id);
-        timer ??= setTimeout(count, TELL_RUNNING_MS);
+    take: (tasks: readonly ChangedTasks[], view: ClusterView) => {
+      for (const { serviceId, states } of tasks) {
+        const image = view.service(serviceId)?.spec.TaskTemplate.ContainerSpec.Image;
+        if (!firstImages.has(serviceId)) firstImages.set(serviceId, image);
+        // The tasks of a service that was never updated need not be read, because they all have its image.
+        const common = firstImages.get(serviceId) === image ? image : undefined;
+        for (const [id, state] of states) {
+          if (state !== "running") imageOf.delete(id);
+          else imageOf.set(id, common ?? view.task(id)?.spec.ContainerSpec.Image ?? "");
+        }
       }
+      timer ??= setTimeout(count, TELL_RUNNING_MS);
     },
   };
 }

@@ -13,7 +13,7 @@ import { crash } from "../../../core/threads/crash.ts";
 import { watchDepartures } from "../../manager/departures.ts";
 import { admit } from "../../manager/peer-admission.ts";
 import { relaysOf } from "../../manager/relays.ts";
-import { startRoleManager } from "../../manager/role-manager.ts";
+import { affectsRoles, startRoleManager } from "../../manager/role-manager.ts";
 import {
   createStreams,
   forwardToNode,
@@ -214,10 +214,12 @@ function stateChanged(
   const changed = (table: string) =>
     output.type === "restored" ||
     (output.type === "applied" && output.changes.some((change) => change.table === table));
-  if (changed("node")) {
+  if (changed("node")) relays.nodesChanged();
+  if (
+    output.type === "restored" ||
+    (output.type === "applied" && output.changes.some(affectsRoles))
+  )
     roles.wake();
-    relays.nodesChanged();
-  }
   if (changed("cluster")) clusterChanged(lifecycle, member, parts);
   services.take(output);
   if (output.type === "restored") seed(parts);

@@ -4,7 +4,7 @@ import type { Socket } from "node:net";
 import type { NodeAvailability } from "../../../core/objects/node.ts";
 import type { ClusterSpec } from "../../../core/objects/cluster.ts";
 import type { RaftIndex, UnixMs } from "../../../core/ids.ts";
-import type { RaftStatus } from "../../../core/threads/protocol.ts";
+import type { ChangedTasks, RaftStatus } from "../../../core/threads/protocol.ts";
 import type { AdoptedHost } from "../../../core/inventory/first-report.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
@@ -218,7 +218,9 @@ export type ApiDeps = {
    * Subscribes to changes of the cluster state, and returns a function that unsubscribes. The handler is called without
    * an argument when the whole state has been replaced.
    */
-  onChanges(handler: (changes?: readonly Change[]) => void): () => void;
+  onChanges(
+    handler: (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void,
+  ): () => void;
   /**
    * Returns the receiving side of image pushes (agent/cluster-images).
    * @throws {ClusterError} with code `unavailable` if this node is not a manager.

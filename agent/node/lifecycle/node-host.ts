@@ -8,6 +8,7 @@ import { join, resolve } from "node:path";
 import { ClusterError } from "../../../core/errors.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Change } from "../../../core/store/action.ts";
+import type { ChangedTasks } from "../../../core/threads/protocol.ts";
 import type { BackendName } from "../../../net/mesh/backends/backend.ts";
 import type { TlsIdentity } from "../../../net/pki/identity.ts";
 import { savePki } from "../../../net/pki/store.ts";
@@ -113,7 +114,9 @@ export type NodeHost = {
    * Subscribers to changes of the cluster state (health/cluster-cache.ts). They are called without an argument when the
    * whole state has been replaced.
    */
-  readonly changeListeners: Set<(changes?: readonly Change[]) => void>;
+  readonly changeListeners: Set<
+    (changes?: readonly Change[], tasks?: readonly ChangedTasks[]) => void
+  >;
   /**
    * Starts the reconciler, mesh and DNS threads.
    * @throws {ClusterError} if `startLocalComponents` fails.

@@ -6,6 +6,7 @@ import http from "node:http";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { findForWorker, planAttachment } from "../../../core/allocator/attachments.ts";
+import { publishedChanges } from "../../../core/leader/published-changes.ts";
 import { openVault } from "../../../agent/sealing/vault.ts";
 import { createClusterEvents } from "../../../agent/manager/cluster-events.ts";
 import { HEAD_BYTES_MAX } from "../../../net/http/framing.ts";
@@ -170,7 +171,8 @@ export function createFakePorts(engineSocket: string): FakePorts {
       rows.setIndex(index);
       const { outcome, changes } = apply(rows, proposal, index);
       specVersions.take(changes);
-      for (const listener of changeListeners) listener(changes);
+      const published = publishedChanges(changes);
+      for (const listener of changeListeners) listener(published.changes, published.tasks);
       if (outcome.type === "refused") {
         throw fromErrorBody({ code: outcome.code, message: outcome.message });
       }

@@ -76,7 +76,9 @@ test.each([
   [5, 200],
 ])("%d managers hold one election if messages take %d ms", (managerCount, delayMs) => {
   const survivors = ["a", "b", "c", "d"].slice(0, managerCount - 1);
-  const repeated = SEEDS.filter((seed) => countElections({ managerCount, survivors, delayMs, seed }) !== 1);
+  const repeated = SEEDS.filter(
+    (seed) => countElections({ managerCount, survivors, delayMs, seed }) !== 1,
+  );
   expect(repeated.length).toBe(0);
 });
 
@@ -84,6 +86,8 @@ test("a preferred manager that cannot reach a majority does not keep another fro
   // Only b reaches both of the other survivors, and it needs both of their votes.
   const isCut = (from: string, to: string) => from !== "b" && to !== "b";
   for (const seed of SEEDS) {
-    expect(countElections({ managerCount: 5, survivors: ["a", "b", "c"], delayMs: 50, seed, isCut })).toBe(1);
+    expect(
+      countElections({ managerCount: 5, survivors: ["a", "b", "c"], delayMs: 50, seed, isCut }),
+    ).toBe(1);
   }
 });

@@ -293,6 +293,25 @@ describe("StateReader", () => {
     store.close();
   });
 
+  test("lists the current nodes, and parses only those that have changed", () => {
+    const path = newPath();
+    const store = openStateStore(path);
+    const reader = openStateReader(path);
+    const nodes = ["n1", "n2", "n3"].map((id, at) => create("node", nodeDraft(id, at + 1)));
+    store.applyEntries([entry(1, proposal([create("cluster", clusterDraft()), ...nodes]))]);
+    const before = reader.read((view) => view.nodes());
+    const changes = proposal([
+      { type: "update", table: "node", id: "n2", set: { level: 2 } },
+      { type: "remove", table: "node", id: "n3" },
+    ]);
+    store.applyEntries([entry(2, changes)]);
+    const after = reader.read((view) => view.nodes());
+    expect(after).toEqual(store.rows.nodes());
+    expect(after.map((node, at) => node === before[at])).toEqual([true, false]);
+    reader.close();
+    store.close();
+  });
+
   test("ends its transaction when the read throws", () => {
     const path = newPath();
     openStateStore(path).close();
