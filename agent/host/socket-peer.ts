@@ -1,21 +1,13 @@
-/**
- * Socket details that Bun does not expose: the file descriptor, and the peer process of a Unix socket. Source: unix(7),
- * SO_PEERCRED.
- */
+/** The peer process of a Unix socket, which Bun does not expose. Source: unix(7), SO_PEERCRED. */
 import { dlopen, FFIType, ptr } from "bun:ffi";
 import { readFileSync } from "node:fs";
 import net from "node:net";
+import { fdOf } from "../../net/sockets/fd.ts";
 
 const SOL_SOCKET = 1;
 const SO_PEERCRED = 17;
 /** struct ucred: pid, uid, gid. */
 const UCRED_BYTES = 12;
-
-/** Returns the descriptor from Bun's internal handle, or undefined once the socket is closed. */
-export function fdOf(socket: net.Server | net.Socket): number | undefined {
-  const { _handle: handle } = socket as unknown as { _handle?: { fd?: number } | null };
-  return typeof handle?.fd === "number" && handle.fd >= 0 ? handle.fd : undefined;
-}
 
 /**
  * Destroys a half-open server-side socket once its client has disappeared. Bun emits the same `end` event for a client

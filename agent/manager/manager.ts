@@ -3,11 +3,11 @@
  * for writes, read-barrier.ts for linearizable reads, membership-status.ts for leadership, manager-handlers.ts for RPC
  * and role-manager.ts for promotions.
  */
-import { mkdirSync } from "node:fs";
+import { closeSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { MessageChannel, type MessagePort } from "node:worker_threads";
 import { assert, unreachable } from "../../core/assert.ts";
-import type { ClusterError } from "../../core/errors.ts";
+import { ClusterError, toErrorBody } from "../../core/errors.ts";
 import { newId, type NodeId, type RaftIndex } from "../../core/ids.ts";
 import type { Random } from "../../core/random.ts";
 import { createRowSealer } from "../../core/sqlite-seal.ts";
@@ -35,7 +35,7 @@ import { createApplyTracker } from "./applied.ts";
 import type { DiskSpace } from "./disk-space.ts";
 import { STALE_AFTER_MS } from "./leader-watch.ts";
 import { createPeerRoutes, type PeerRoutes } from "./peer-routes.ts";
-import { createProposer, type Leader, PROPOSE_TIMEOUT_MS } from "./proposer.ts";
+import { createProposer, type Leader, PROPOSE_TIMEOUT_MS, type Proposer } from "./proposer.ts";
 import { createReadBarrier } from "./read-barrier.ts";
 import type { Staleness } from "./stale.ts";
 import { createMembershipStatus, type MembershipStatus } from "./membership-status.ts";
@@ -78,6 +78,11 @@ export type ManagerOptions = {
   lastKnownAddr(nodeId: NodeId): string | undefined;
   /** Returns the Raft members according to the most recent list that this node received from the leader. */
   namedManagers(): ManagerList;
+  /**
+   * Checks a manager that has connected to the Raft thread but is not one of its peers.
+   * @throws {ClusterError} if the manager must be disconnected.
+   */
+  admitPeer?(nodeId: NodeId, level: number): void;
   /** Called when Raft receives a message from a node that is not a known member. */
   onUnknownPeer(nodeId: NodeId): void;
   /**
@@ -160,6 +165,8 @@ export type Manager = {
   transferLeadership(to?: NodeId): Promise<void>;
   /** Passes a peer's message to Raft. `fromHost` is the source address of its connection. */
   receiveRaft(from: NodeId, data: Uint8Array, fromHost?: string): void;
+  /** Gives the Raft thread an accepted socket (net/rpc/divert.ts). */
+  acceptRaftSocket(fd: number): void;
   /** Tells Raft that the transport failed to reach a peer. */
   reportUnreachable(nodeId: NodeId): void;
   state: WorkerClient<StateInput, StateResponse, StateOutput>;
@@ -219,7 +226,9 @@ export async function startManagerWithWorkers(
     log,
   });
   const applied = createApplyTracker({
-    onAwaited: (isAwaited) => state.notify({ type: "awaited", isAwaited }),
+    onAwaited: (isAwaited) => {
+      for (const worker of [state, consensus]) worker.notify({ type: "awaited", isAwaited });
+    },
   });
   const routes = createPeerRoutes({
     nodeId,
@@ -260,7 +269,7 @@ export async function startManagerWithWorkers(
     if (isClusterChanged) clusterChanged();
     options.onStateOutput(output);
   });
-  handleConsensusOutput(options, workers, membership, routes);
+  handleConsensusOutput(options, workers, { membership, routes, proposer });
 
   const ready = await initThreads(options, workers);
   applied.begin(ready.appliedIndex);
@@ -273,6 +282,7 @@ export async function startManagerWithWorkers(
   const stateReader = workers.openReader();
   reader = stateReader;
   clusterChanged();
+  let isStopping = false;
   let clock: ClockError | undefined;
   const updateClock = (next: ClockError | undefined) => {
     if (next?.aheadMs === clock?.aheadMs) return;
@@ -334,14 +344,15 @@ export async function startManagerWithWorkers(
       routes.failed(peer);
       consensus.notify({ type: "peer-unreachable", nodeId: peer });
     },
-    receiveRaft: (from, data, fromHost) => {
-      if (!membership.mayExchangeWith(from)) return;
-      membership.watch.recordMessage(from);
-      if (fromHost !== undefined) routes.seen(from, fromHost);
-      consensus.notify({ type: "peer-message", from, data });
+    receiveRaft: routes.receive,
+    acceptRaftSocket: (fd) => {
+      // A thread that has stopped, or is blocked on a full disk, would never close the descriptor.
+      if (isStopping || !membership.isInRaft()) closeSync(fd);
+      else consensus.notify({ type: "accept", fd });
     },
     state,
     stop: async () => {
+      isStopping = true;
       clearInterval(pulse);
       proposer.stop();
       await consensus.stop({ type: "stop" });
@@ -400,8 +411,11 @@ function handleStateOutput(
 function handleConsensusOutput(
   options: ManagerOptions,
   { consensus }: ManagerWorkers,
-  membership: MembershipStatus,
-  routes: PeerRoutes,
+  {
+    membership,
+    routes,
+    proposer,
+  }: { membership: MembershipStatus; routes: PeerRoutes; proposer: Proposer },
 ): void {
   consensus.onExit((exit) => {
     if (!exit.wasAsked) options.onCrash("consensus", exit.code, exit.error);
@@ -414,6 +428,21 @@ function handleConsensusOutput(
         return;
       case "status-changed":
         membership.update(output.status);
+        return;
+      case "append-failed":
+        proposer.appendFailed(output.ticket, output.error);
+        return;
+      case "peer-seen":
+        routes.seen(output.nodeId, output.host);
+        return;
+      case "unknown-peer-message":
+        try {
+          options.admitPeer?.(output.from, output.level);
+          routes.receive(output.from, output.data, output.host);
+        } catch (error) {
+          if (!(error instanceof ClusterError)) throw error;
+          consensus.notify({ type: "disconnect", nodeId: output.from, error: toErrorBody(error) });
+        }
         return;
       case "line-failed":
         routes.failed(output.nodeId);

@@ -33,6 +33,8 @@ export type MembershipStatus = {
   withdraw(reason: ClusterError): void;
   withdrawalReason(): ClusterError | undefined;
   setDiskSpace(space: DiskSpace): void;
+  /** Returns false if this manager has withdrawn from Raft or its disk is full. */
+  isInRaft(): boolean;
   /** Whether Raft messages may be exchanged with that peer. */
   mayExchangeWith(peer: NodeId): boolean;
   /**
@@ -78,6 +80,7 @@ export function createMembershipStatus(options: {
     listeners.add(handler);
     return () => void listeners.delete(handler);
   };
+  const isInRaft = () => withdrawal === undefined && space?.state !== "critical";
   const rejectIfWithdrawn = () => {
     if (withdrawal) throw withdrawal;
   };
@@ -134,9 +137,9 @@ export function createMembershipStatus(options: {
     setDiskSpace: (next) => {
       space = next;
     },
+    isInRaft,
     mayExchangeWith: (peer) =>
-      withdrawal === undefined &&
-      space?.state !== "critical" &&
+      isInRaft() &&
       (status.members.some((m) => m.nodeId === peer) || options.isEvicted?.(peer) !== true),
     rejectIfWithdrawn,
     rejectIfDiskLow,

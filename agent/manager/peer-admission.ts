@@ -28,7 +28,11 @@ export type AdmissionFacts = {
  * @throws {ClusterError} with code `forbidden` if the peer was removed from the cluster, or `failed-precondition` if it
  * is a manager whose version is too old for the cluster.
  */
-export function admit(peer: PeerIdentity, call: Call, facts: AdmissionFacts): void {
+export function admit(
+  peer: Pick<PeerIdentity, "nodeId" | "role">,
+  call: Call,
+  facts: AdmissionFacts,
+): void {
   if (facts.wasRemoved) throw removedNodeError(peer.nodeId ?? "");
   if (peer.role !== "manager" || call.level >= facts.level) return;
   // A manager with an outdated version is normally denied only the manager methods. A manager on version 0.1.0 is

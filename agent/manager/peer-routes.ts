@@ -31,8 +31,10 @@ export type PeerRoutes = {
   send(to: NodeId, data: Uint8Array): void;
   /** Records that a connection to the peer failed or closed. */
   failed(peer: NodeId): void;
-  /** Records the source address of a peer's message. */
-  seen(peer: NodeId, host: string): void;
+  /** Passes a message that did not reach the Raft thread directly to that thread, unless the peer is excluded. */
+  receive(from: NodeId, data: Uint8Array, host?: string): void;
+  /** Records that a message arrived from the peer, with the source address `host`. */
+  seen(peer: NodeId, host?: string): void;
 };
 
 export function createPeerRoutes(options: {
@@ -69,6 +71,11 @@ export function createPeerRoutes(options: {
     consensus.notify({ type: "lines", settings: { tls, peers, level } });
   };
 
+  const seen: PeerRoutes["seen"] = (peer, host) => {
+    membership.watch.recordMessage(peer);
+    if (host !== undefined) roaming.seen(peer, host);
+  };
+
   return {
     syncPeers,
     setTls: (next) => {
@@ -88,7 +95,12 @@ export function createPeerRoutes(options: {
       roaming.failed(peer);
       syncPeers();
     },
-    seen: roaming.seen,
+    receive: (from, data, host) => {
+      if (!membership.mayExchangeWith(from)) return;
+      seen(from, host);
+      consensus.notify({ type: "peer-message", from, data });
+    },
+    seen,
   };
 }
 

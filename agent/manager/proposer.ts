@@ -18,10 +18,11 @@
  * appended.
  */
 import { assert } from "../../core/assert.ts";
-import { ClusterError } from "../../core/errors.ts";
+import { ClusterError, type ErrorBody, fromErrorBody } from "../../core/errors.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Outcome, Proposal } from "../../core/store/action.ts";
 import { decodeProposal, encodeProposal } from "../../core/store/proposal.ts";
+import { type Entry, packEntries } from "../../core/threads/packed-entries.ts";
 import type {
   ConsensusResponse,
   ConsensusInput,
@@ -52,6 +53,8 @@ export type Proposer = {
   propose(proposal: Proposal): Promise<{ index: RaftIndex }>;
   /** Appends an encoded proposal to the Raft log as the leader of `term`, and resolves when it is committed. */
   proposeAsLeader(data: Uint8Array, term?: number): Promise<RaftIndex>;
+  /** Call when the Raft thread reports that it has rejected or dropped one of this manager's own proposals. */
+  appendFailed(ticket: number, error: ErrorBody): void;
   /** Fails pending proposals with an error saying that their outcome is unknown. */
   stop(): void;
 };
@@ -82,6 +85,7 @@ export function createProposer(options: ProposerOptions): Proposer {
   const { membership, applied, barrier } = options;
   const { watch } = membership;
   const proposeAsLeader = createDeduplicatingAppender(options);
+  const own = createOwnAppender(options);
   let isStopped = false;
 
   const throwIfCannotSucceed = ({ isUncertain, deadlineMs }: Attempt) => {
@@ -91,12 +95,14 @@ export function createProposer(options: ProposerOptions): Proposer {
     if (!isUncertain) membership.rejectIfNotInRaft();
   };
 
-  const sendToLeader = async ({ data, deadlineMs }: Attempt): Promise<void> => {
-    const { isLeader, leaderId, members, term } = membership.status();
-    if (isLeader || leaderId === options.nodeId) {
-      await proposeAsLeader(data);
-      return;
-    }
+  /** Sends the proposal to the leader, and resolves once this manager has applied it. */
+  const send = (attempt: Attempt): Promise<void> => {
+    const { isLeader, leaderId } = membership.status();
+    return isLeader || leaderId === options.nodeId ? own.append(attempt) : forward(attempt);
+  };
+
+  const forward = async ({ data, expected, deadlineMs }: Attempt): Promise<void> => {
+    const { leaderId, members, term } = membership.status();
     const leader = members.find((member) => member.nodeId === leaderId);
     if (!leader)
       throw new ClusterError(
@@ -107,6 +113,7 @@ export function createProposer(options: ProposerOptions): Proposer {
     const timeoutMs = Math.min(FORWARD_TIMEOUT_MS, Math.max(1, deadlineMs - performance.now()));
     const forwarding = options.forwardProposal({ nodeId, addr, term }, data, timeoutMs);
     await whileLeading(membership, nodeId, forwarding);
+    await withTimeout(expected.applied, Math.max(1, deadlineMs - performance.now()), notApplied);
   };
 
   /**
@@ -164,18 +171,13 @@ export function createProposer(options: ProposerOptions): Proposer {
   };
 
   const outcomeOf = async (attempt: Attempt): Promise<Outcome> => {
-    const { expected, deadlineMs } = attempt;
+    const { expected } = attempt;
     for (;;) {
       const outcome = expected.outcome();
       if (outcome) return outcome;
       throwIfCannotSucceed(attempt);
       try {
-        await sendToLeader(attempt);
-        await withTimeout(
-          expected.applied,
-          Math.max(1, deadlineMs - performance.now()),
-          notApplied,
-        );
+        await send(attempt);
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;
         await recover(attempt, error);
@@ -185,6 +187,7 @@ export function createProposer(options: ProposerOptions): Proposer {
 
   return {
     proposeAsLeader,
+    appendFailed: own.failed,
     propose: async (proposal) => {
       const nowMs = performance.now();
       const expected = applied.expect(proposal.id);
@@ -205,13 +208,45 @@ export function createProposer(options: ProposerOptions): Proposer {
         const { code, message, details } = outcome;
         throw new ClusterError(code, message, details ? { details } : {});
       }
-      await applied.wait(outcome.index, PROPOSE_TIMEOUT_MS);
       return { index: outcome.index };
     },
     stop: () => {
       isStopped = true;
       applied.stop();
     },
+  };
+}
+
+/**
+ * Appends the leader's own proposals. Those of one event share a message to the Raft thread, which responds only if
+ * one fails. They need no deduplication, because a proposal is resent only after Raft has given up on it.
+ */
+function createOwnAppender({ consensus, membership }: ProposerOptions) {
+  const pending = new Map<number, (error: Error) => void>();
+  let unsent: Entry[] = [];
+  let nextTicket = 1;
+  const flush = () => {
+    consensus.notify({ type: "append", packed: packEntries(unsent) });
+    unsent = [];
+  };
+  return {
+    append: ({ data, expected, deadlineMs }: Attempt) =>
+      new Promise<void>((resolve, reject) => {
+        membership.rejectIfDiskLow();
+        const ticket = nextTicket++;
+        const settle = (error?: Error | void) => {
+          clearTimeout(timer);
+          pending.delete(ticket);
+          if (error) reject(error);
+          else resolve();
+        };
+        const timer = setTimeout(() => settle(notApplied()), deadlineMs - performance.now());
+        pending.set(ticket, settle);
+        void expected.applied.then(settle);
+        if (unsent.length === 0) queueMicrotask(flush);
+        unsent.push({ index: ticket, term: membership.status().term, data });
+      }),
+    failed: (ticket: number, error: ErrorBody) => pending.get(ticket)?.(fromErrorBody(error)),
   };
 }
 

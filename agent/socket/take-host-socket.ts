@@ -10,7 +10,8 @@ import type { Logger } from "../host/logger.ts";
 import { fileIdOf } from "./file-id.ts";
 import { startHolder } from "./holder.ts";
 import { hostNames, repairHostSocket } from "./host-socket.ts";
-import { connectTo, fdOf, peerPidOf } from "../host/socket-peer.ts";
+import { fdOf } from "../../net/sockets/fd.ts";
+import { connectTo, peerPidOf } from "../host/socket-peer.ts";
 
 const READY_TIMEOUT_MS = 10_000;
 const READY_PERIOD_MS = 50;

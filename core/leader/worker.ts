@@ -19,7 +19,13 @@ import { OWN_LEVEL } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
 import { PLAINTEXT_ROWS, sealedRows } from "../store/sqlite-row-form.ts";
 import { openOrRebuildStateStore } from "../store/sqlite-store.ts";
-import type { StateResponse, StateInput, StateOutput } from "../threads/protocol.ts";
+import { unpackEntries } from "../threads/packed-entries.ts";
+import type {
+  ConsensusToState,
+  StateResponse,
+  StateInput,
+  StateOutput,
+} from "../threads/protocol.ts";
 import { serveWorker } from "../threads/worker-server.ts";
 import { PLANNERS } from "./planners.ts";
 import { type StateLoop, startStateLoop } from "./state-loop.ts";
@@ -67,7 +73,14 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
       toConsensus: (message, transfer = []) => port.postMessage(message, transfer),
       exit,
     });
-    port.on("message", loop.fromConsensus);
+    const { fromConsensus } = loop;
+    port.on("message", (message: ConsensusToState | Uint8Array) =>
+      fromConsensus(
+        message instanceof Uint8Array
+          ? { type: "apply", entries: unpackEntries(message) }
+          : message,
+      ),
+    );
     return {
       type: "ready",
       appliedIndex: store.appliedIndex,

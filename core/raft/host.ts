@@ -220,18 +220,28 @@ export function hasWork(host: Host): boolean {
 
 /** Runs one iteration of the loop. */
 export function runIteration(host: Host): void {
-  const { raft } = host;
   stageNextChunk(host);
-  const inputs = host.inputs.splice(0, INPUTS_PER_ITERATION_MAX);
+  let inputs = host.inputs.splice(0, INPUTS_PER_ITERATION_MAX);
+  if (host.raft.role === "leader" && inputs.some(({ type }) => type === "proposal")) {
+    // Handle acknowledgements first, so that the entries they commit do not wait for the new entries' fsync.
+    for (const input of inputs) if (input.type === "peer-frame") stepInput(host, input);
+    processReadies(host);
+    inputs = inputs.filter(({ type }) => type !== "peer-frame");
+  }
   for (const input of inputs) stepInput(host, input);
+  processReadies(host);
+  reportLeadership(host);
+  maybeRequestSnapshot(host);
+}
+
+function processReadies(host: Host): void {
+  const { raft } = host;
   host.hasMoreReadies = true;
   for (let i = 0; i < READIES_PER_ITERATION_MAX && host.hasMoreReadies; i++) {
     const ready = takeReady(raft);
     if (ready) processReady(host, ready);
     else host.hasMoreReadies = false;
   }
-  reportLeadership(host);
-  maybeRequestSnapshot(host);
 }
 
 function stepInput(host: Host, input: HostInput): void {

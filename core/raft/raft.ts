@@ -258,6 +258,8 @@ export type Raft = {
   noopIndex: RaftIndex;
   heartbeatElapsed: number;
   isCommitNoticeDue: boolean;
+  /** The last read index given to a follower, which waits to learn that this index is committed. */
+  remoteReadIndex: RaftIndex;
   uncommittedBytes: number;
   transfer: Transfer | undefined;
 
@@ -338,6 +340,7 @@ export function createRaft(
     noopIndex: 0,
     heartbeatElapsed: 0,
     isCommitNoticeDue: false,
+    remoteReadIndex: 0,
     uncommittedBytes: 0,
     transfer: undefined,
     waiters: [],
@@ -1399,6 +1402,7 @@ function confirmReads(raft: Raft): void {
       } else {
         const { term } = raft;
         const { readId } = read;
+        raft.remoteReadIndex = round.index;
         send(raft, read.from, { type: "read-index-response", term, readId, index: round.index });
       }
     }

@@ -1,5 +1,5 @@
 /**
- * The Raft thread. It runs the loop from host.ts, using raft.db for storage and a real timer for ticks. It exchanges
+ * The Raft thread. It runs the loop from loop.ts, using raft.db for storage and a real timer for ticks. It exchanges
  * messages (core/threads/protocol.ts) with the main thread and the state worker.
  *
  * On `init`, it waits for the state worker's `opened` message, opens raft.db and responds with `ready`. It then runs
@@ -8,19 +8,22 @@
  * Time is measured only in ticks. A late tick means that this thread was stalled, so unread messages may be waiting.
  * Such a tick is flagged, and never starts an election or makes a leader step down.
  */
+import { closeSync } from "node:fs";
 import { performance } from "node:perf_hooks";
 import { clearTimeout, setImmediate, setTimeout } from "node:timers";
 import type { MessagePort } from "node:worker_threads";
 import { crc32 as nativeCrc32 } from "node:zlib";
-import { assert, unreachable } from "../assert.ts";
-import { ClusterError, fromErrorBody, toErrorBody } from "../errors.ts";
-import type { NodeId, RaftIndex } from "../ids.ts";
+import { assert } from "../assert.ts";
+import { ClusterError } from "../errors.ts";
+import type { RaftIndex } from "../ids.ts";
+import { packEntries } from "../threads/packed-entries.ts";
 import type {
   ConsensusResponse,
   ConsensusInput,
   ConsensusOutput,
   ConsensusToState,
   RaftTransport,
+  RaftTransportEvents,
   StateToConsensus,
 } from "../threads/protocol.ts";
 import type { Random } from "../random.ts";
@@ -28,16 +31,9 @@ import type { DiskFullOptions } from "../sqlite-disk-full.ts";
 import { createRowSealer } from "../sqlite-seal.ts";
 import { serveWorker, type WorkerServer } from "../threads/worker-server.ts";
 import { useNativeCrc32 } from "./checksum.ts";
-import {
-  concat,
-  createHost,
-  hasWork,
-  type Host,
-  type HostInput,
-  pushInput,
-  runIteration,
-} from "./host.ts";
-import { needsCommitNotice, raftStatus, type RaftResponse } from "./raft.ts";
+import { concat } from "./host.ts";
+import { type ConsensusLoop, startConsensusLoop } from "./loop.ts";
+import { raftStatus } from "./raft.ts";
 import {
   recoveryBatch,
   bootstrapBatch,
@@ -46,32 +42,16 @@ import {
   type SqliteLog,
 } from "./sqlite-log.ts";
 
-/**
- * How long the leader waits before it sends a new commit index in a separate heartbeat. The commit index normally
- * travels with the next append; sending it immediately would double the number of messages under load.
- */
-const COMMIT_NOTICE_MS = 1;
-
-type Waiter = { resolve(response: ConsensusResponse): void; reject(error: Error): void };
 type Init = Extract<ConsensusInput, { type: "init" }>;
 
-type CreateRaftTransport = (failed: (nodeId: NodeId) => void) => RaftTransport;
+type CreateRaftTransport = (events: RaftTransportEvents) => RaftTransport;
 
 type Worker = {
   transport: RaftTransport | undefined;
   server: WorkerServer<ConsensusOutput>;
   state: MessagePort;
   log: SqliteLog;
-  host: Host;
-  waiters: Map<number, Waiter>;
-  nextRequestId: number;
-  isIterationScheduled: boolean;
-  /**
-   * True once the worker is stopping. The log is about to be closed, so an already scheduled loop iteration must not
-   * run.
-   */
-  isStopped: boolean;
-  noticeTimer: NodeJS.Timeout | undefined;
+  loop: ConsensusLoop;
   tickTimer: NodeJS.Timeout | undefined;
 };
 
@@ -89,7 +69,7 @@ export function startConsensusWorker(deps: ConsensusWorkerDeps = {}): void {
   const begin = async (init: Init, port: MessagePort): Promise<ConsensusResponse> => {
     worker = await open(init, port, server, deps);
     const { lost } = worker.log;
-    const status = raftStatus(worker.host.raft);
+    const status = raftStatus(worker.loop.host.raft);
     return { type: "ready", status, ...(lost === undefined ? {} : { lost }) };
   };
   const server: WorkerServer<ConsensusOutput> = serveWorker<
@@ -113,7 +93,7 @@ async function open(
   init: Init,
   state: MessagePort,
   server: WorkerServer<ConsensusOutput>,
-  { createTransport: makeLines, snapshotFault }: ConsensusWorkerDeps,
+  { createTransport, snapshotFault }: ConsensusWorkerDeps,
 ): Promise<Worker> {
   const stateChannel = await waitForStateOpened(state);
   const { appliedIndex } = stateChannel;
@@ -140,53 +120,40 @@ async function open(
       { details: { isDamaged: true } },
     );
   }
-  const transport = makeLines?.((nodeId) => {
-    push(worker, { type: "peer-unreachable", nodeId });
-    server.notify({ type: "line-failed", nodeId });
+  const transport = createTransport?.({
+    onFailure: (nodeId) => {
+      loop.push({ type: "peer-unreachable", nodeId });
+      server.notify({ type: "line-failed", nodeId });
+    },
+    onFrame: (from, frame) => loop.push({ type: "peer-frame", from, frame }),
+    toMain: server.notify,
   });
-  const worker: Worker = {
-    transport,
-    server,
-    state,
-    log,
-    waiters: new Map(),
-    nextRequestId: 1,
-    isIterationScheduled: false,
-    isStopped: false,
-    noticeTimer: undefined,
-    tickTimer: undefined,
-    host: createHost(
-      {
-        nodeId: init.nodeId,
-        electionTicks: init.electionTicks,
-        heartbeatTicks: 1,
-        random: systemRandom(),
-        ...(snapshotFault ? { snapshotFault: (pieces) => snapshotFault(concat(pieces)) } : {}),
-      },
-      log.stored,
-      {
-        storage: log,
-        send: (to, data) => {
-          if (transport?.send(to, data) !== true) server.notify({ type: "send", to, data });
-        },
-        state: statePort(state),
-        respond: (response) => settle(worker, response),
-        statusChanged: (status) => server.notify({ type: "status-changed", status }),
-        removed: () => server.notify({ type: "removed" }),
-        rejected: ({ from, fault }) =>
-          server.notify({
-            type: "rejected",
-            nodeId: from,
-            ...(fault === undefined ? {} : { fault }),
-          }),
-      },
-      appliedIndex,
-    ),
-  };
+  const loop = startConsensusLoop({
+    options: {
+      nodeId: init.nodeId,
+      electionTicks: init.electionTicks,
+      heartbeatTicks: 1,
+      random: systemRandom(),
+      ...(snapshotFault ? { snapshotFault: (pieces) => snapshotFault(concat(pieces)) } : {}),
+    },
+    stored: log.stored,
+    appliedIndex,
+    storage: log,
+    send: (to, data) => {
+      if (transport?.send(to, data) !== true) server.notify({ type: "send", to, data });
+    },
+    toMain: server.notify,
+    toState: (message) => postToState(state, message),
+    soon: (run) => void setImmediate(run),
+    after: (delayMs, run) => {
+      const timer = setTimeout(run, delayMs);
+      return () => clearTimeout(timer);
+    },
+  });
+  const worker: Worker = { transport, server, state, log, loop, tickTimer: undefined };
   holder.worker = worker;
-  stateChannel.serve((message) => handleState(worker, message));
+  stateChannel.serve(loop.fromState);
   startTicks(worker, init);
-  scheduleIteration(worker);
   return worker;
 }
 
@@ -240,7 +207,7 @@ function reportDiskFull(
 ): void {
   server.notify({ type: "disk-full", isFull });
   if (!worker) return;
-  const { host } = worker;
+  const { host } = worker.loop;
   const status = raftStatus(host.raft);
   if (!isFull) {
     server.notify({ type: "status-changed", status });
@@ -309,58 +276,12 @@ function openLog(init: Init, diskFullOptions: DiskFullOptions): SqliteLog {
   });
 }
 
-function statePort(state: MessagePort) {
-  const post = (message: ConsensusToState, transfer: ArrayBuffer[] = []) =>
-    state.postMessage(message, transfer);
-  return {
-    apply: (entries: readonly { index: number; term: number; type: string; data: Uint8Array }[]) =>
-      post({
-        type: "apply",
-        entries: entries.map(({ index, term, type, data }) => ({
-          index,
-          term,
-          // Configuration entries concern only Raft, so the state machine receives them as no-ops.
-          data: type === "normal" ? data : new Uint8Array(0),
-        })),
-      }),
-    restore: (snapshot: { index: RaftIndex; term: number; data: Uint8Array<ArrayBuffer> }) =>
-      post({ type: "restore", ...snapshot }, [snapshot.data.buffer]),
-    leadership: (leadership: { isLeader: boolean; term: number; leaderId: string | undefined }) => {
-      const { isLeader, term, leaderId } = leadership;
-      post({ type: "leadership", isLeader, term, ...(leaderId === undefined ? {} : { leaderId }) });
-    },
-    takeSnapshot: () => post({ type: "take-snapshot" }),
-  };
-}
-
-function handleState(worker: Worker, message: StateToConsensus): void {
-  switch (message.type) {
-    case "opened":
-      assert(false, 'The state worker sent the "opened" message twice');
-      break;
-    case "applied":
-      push(worker, { type: "state-applied", index: message.index });
-      break;
-    case "propose": {
-      const { id, data } = message;
-      request(worker, (requestId) =>
-        push(worker, { type: "proposal", requestId, data: ownBytes(data) }),
-      ).catch((error: unknown) => {
-        const refused: ConsensusToState = {
-          type: "proposal-refused",
-          id,
-          error: toErrorBody(error),
-        };
-        worker.state.postMessage(refused);
-      });
-      break;
-    }
-    case "snapshot":
-      push(worker, { type: "state-snapshot", index: message.index, data: message.data });
-      break;
-    default:
-      unreachable(message);
-  }
+function postToState(state: MessagePort, message: ConsensusToState): void {
+  if (message.type === "apply") state.postMessage(packEntries(message.entries));
+  // A snapshot is in a buffer of its own (`concat`), which can be moved instead of copied.
+  else if (message.type === "restore")
+    state.postMessage(message, [message.data.buffer as ArrayBuffer]);
+  else state.postMessage(message);
 }
 
 /** Handles inputs that arrive before the log is open. Peer messages are dropped, because peers retransmit them. */
@@ -383,121 +304,17 @@ function handle(
   worker: Worker,
   input: Exclude<ConsensusInput, Init>,
 ): Promise<ConsensusResponse> | ConsensusResponse | undefined {
-  switch (input.type) {
-    case "propose":
-      return request(worker, (requestId) => {
-        const { data, term } = input;
-        push(worker, { type: "proposal", requestId, data: ownBytes(data), term });
-      });
-    case "read-index":
-      return request(worker, (requestId) => push(worker, { type: "read-index", requestId }));
-    case "change-membership": {
-      const { change } = input;
-      return request(worker, (requestId) => {
-        push(worker, { type: "conf-change", requestId, change });
-      });
-    }
-    case "transfer-leadership": {
-      const { to } = input;
-      return request(worker, (requestId) => {
-        push(worker, { type: "transfer", requestId, ...(to === undefined ? {} : { to }) });
-      });
-    }
-    case "status":
-      return { type: "status", status: raftStatus(worker.host.raft) };
-    case "peer-message":
-      push(worker, { type: "peer-frame", from: input.from, frame: input.data });
-      return undefined;
-    case "set-compaction":
-      worker.host.options.snapshotEntries = Math.max(1, input.snapshotEntries);
-      worker.host.options.tailEntries = Math.max(0, input.tailEntries);
-      return undefined;
-    case "lines":
-      worker.transport?.configure(input.settings);
-      return undefined;
-    case "peer-unreachable":
-      push(worker, { type: "peer-unreachable", nodeId: input.nodeId });
-      return undefined;
-    case "named":
-      push(worker, input);
-      return undefined;
-    case "stop":
-      stop(worker);
-      return { type: "done" };
-    default:
-      return unreachable(input);
+  const { transport } = worker;
+  if (input.type === "stop") {
+    stop(worker);
+    return { type: "done" };
   }
-}
-
-function request(worker: Worker, submit: (requestId: number) => void): Promise<ConsensusResponse> {
-  return new Promise((resolve, reject) => {
-    const requestId = worker.nextRequestId++;
-    worker.waiters.set(requestId, { resolve, reject });
-    submit(requestId);
-  });
-}
-
-function settle(worker: Worker, response: RaftResponse): void {
-  const waiter = worker.waiters.get(response.requestId);
-  assert(waiter, `Request ${response.requestId} already has a response`);
-  worker.waiters.delete(response.requestId);
-  switch (response.type) {
-    case "committed":
-      waiter.resolve({ type: "committed", index: response.index });
-      break;
-    case "read-ready":
-      waiter.resolve({ type: "read-ready", index: response.index });
-      break;
-    case "done":
-      waiter.resolve({ type: "done" });
-      break;
-    case "refused":
-      waiter.reject(fromErrorBody(response.refusal));
-      break;
-    default:
-      unreachable(response);
-  }
-}
-
-/**
- * Copies a view into its own buffer. Otherwise, posting it to another thread would copy the whole underlying buffer.
- */
-function ownBytes(data: Uint8Array): Uint8Array {
-  return data.byteLength === data.buffer.byteLength ? data : data.slice();
-}
-
-// ---- loop iterations and ticks ------------------------------------------------------------------
-
-function push(worker: Worker, input: HostInput): void {
-  pushInput(worker.host, input);
-  scheduleIteration(worker);
-}
-
-/**
- * Schedules the next iteration of the Raft loop. It is deferred until the messages that have already arrived are
- * queued, so that they all share one fsync.
- */
-function scheduleIteration(worker: Worker): void {
-  if (worker.isIterationScheduled || worker.isStopped) return;
-  worker.isIterationScheduled = true;
-  setImmediate(() => {
-    worker.isIterationScheduled = false;
-    if (worker.isStopped) return;
-    runIteration(worker.host);
-    planCommitNotice(worker);
-    if (hasWork(worker.host)) scheduleIteration(worker);
-  });
-}
-
-function planCommitNotice(worker: Worker): void {
-  const { raft } = worker.host;
-  const { commitIndex } = raft.log;
-  if (worker.noticeTimer || !needsCommitNotice(raft, commitIndex)) return;
-  worker.noticeTimer = setTimeout(() => {
-    worker.noticeTimer = undefined;
-    if (needsCommitNotice(raft, commitIndex)) push(worker, { type: "commit-notice" });
-    else planCommitNotice(worker);
-  }, COMMIT_NOTICE_MS);
+  if (input.type === "lines") transport?.configure(input.settings);
+  else if (input.type === "disconnect") transport?.disconnect(input.nodeId, input.error);
+  else if (input.type !== "accept") return worker.loop.fromMain(input);
+  else if (transport) transport.accept(input.fd);
+  else closeSync(input.fd);
+  return undefined;
 }
 
 function startTicks(worker: Worker, init: Init): void {
@@ -509,7 +326,7 @@ function startTicks(worker: Worker, init: Init): void {
     const isLate = nowMs - dueMs > lateMs;
     // A stall of any length counts as one tick, because no messages could be received during it.
     dueMs = isLate ? nowMs + tickMs : Math.max(dueMs + tickMs, nowMs);
-    push(worker, isLate ? { type: "tick", isLate } : { type: "tick" });
+    worker.loop.push(isLate ? { type: "tick", isLate } : { type: "tick" });
     worker.tickTimer = setTimeout(tick, Math.max(0, dueMs - nowMs));
   };
   worker.tickTimer = setTimeout(tick, tickMs);
@@ -517,8 +334,7 @@ function startTicks(worker: Worker, init: Init): void {
 
 function stop(worker: Worker): void {
   clearTimeout(worker.tickTimer);
-  clearTimeout(worker.noticeTimer);
-  worker.isStopped = true;
+  worker.loop.stop();
   worker.transport?.close();
   worker.state.close();
   // Exit on a later tick. The response to `stop` is posted from a microtask and must be sent first.

@@ -15,6 +15,7 @@ import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskState, TaskStatus } from "../objects/task.ts";
 import type { Change, Outcome } from "../store/action.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
+import type { Entry } from "./packed-entries.ts";
 
 export type Member = {
   nodeId: NodeId;
@@ -81,6 +82,12 @@ export type ConsensusInput =
    */
   | { type: "propose"; data: Uint8Array; term?: number | undefined }
   /**
+   * Notification: this manager's own proposals (packed-entries.ts), each with a ticket number in place of its index.
+   * Only a failure is reported (`append-failed`), because the state worker reports the outcome.
+   */
+  | { type: "append"; packed: Uint8Array }
+  | RequestWaiting
+  /**
    * Requests the index for a linearizable read. It also works on followers. The response is `{ type: "read-ready",
    * index }`, and the caller may read once the state is applied up to `index`. It can fail with code `no-quorum` or
    * `deadline`.
@@ -97,6 +104,10 @@ export type ConsensusInput =
   | { type: "status" }
   /** Notification: a Raft frame received from a peer. */
   | { type: "peer-message"; from: NodeId; data: Uint8Array }
+  /** Notification: the descriptor of an accepted socket, before its TLS handshake. This thread must close it. */
+  | { type: "accept"; fd: number }
+  /** Notification: closes this thread's incoming connections from a node that the main thread does not admit. */
+  | { type: "disconnect"; nodeId: NodeId; error: ErrorBody }
   /**
    * Notification that sets how many entries are applied between snapshots, and how many entries before a snapshot are
    * kept for lagging members. It is sent at startup and when the cluster's spec changes.
@@ -133,6 +144,12 @@ export type ConsensusResponse =
 export type ConsensusOutput =
   /** A frame for the main thread to send, because this thread has no direct connection to the peer. */
   | { type: "send"; to: NodeId; data: Uint8Array }
+  /** A frame from a node that is not a configured peer. The main thread decides whether Raft receives it. */
+  | ({ type: "unknown-peer-message" } & IncomingFrame)
+  /** Frames are arriving from this peer at the source address `host`. Sent at most twice a second per peer. */
+  | { type: "peer-seen"; nodeId: NodeId; host: string }
+  /** A proposal of an `append` message was rejected or dropped. The error codes are those of `propose`. */
+  | { type: "append-failed"; ticket: number; error: ErrorBody }
   /**
    * The consensus thread's direct connection to this peer failed to deliver a frame. It is only a hint; not every loss
    * is reported.
@@ -169,8 +186,26 @@ export type RaftTransport = {
   configure(settings: RaftTransportSettings): void;
   /** Sends a Raft frame to a peer. Returns false if the peer is not listed in the settings passed to `configure`. */
   send(to: NodeId, data: Uint8Array): boolean;
+  /** Takes over an accepted socket, and authenticates its peer. */
+  accept(fd: number): void;
+  disconnect(nodeId: NodeId, error: ErrorBody): void;
   close(): void;
 };
+/** A frame from an authenticated manager. `level` is the feature level of that manager's binary. */
+export type IncomingFrame = { from: NodeId; host: string; level: number; data: Uint8Array };
+export type RaftTransportEvents = {
+  /** Called when a message to the peer may not have been delivered. */
+  onFailure(nodeId: NodeId): void;
+  /** Called for each frame from a configured peer. */
+  onFrame(from: NodeId, data: Uint8Array): void;
+  toMain(output: Extract<ConsensusOutput, { type: "unknown-peer-message" | "peer-seen" }>): void;
+};
+
+/**
+ * Tells a worker whether a request is waiting for a log entry to be applied. While one is waiting, the workers pass on,
+ * write and report entries immediately. Otherwise they batch them for a few milliseconds.
+ */
+export type RequestWaiting = { type: "awaited"; isAwaited: boolean };
 
 /** Reports that the thread is blocked on a full disk, or has resumed. */
 export type DiskFull = { type: "disk-full"; isFull: boolean };
@@ -180,9 +215,9 @@ export type DiskFull = { type: "disk-full"; isFull: boolean };
 export type ConsensusToState =
   /**
    * Committed entries to apply, in order and without gaps. An entry with empty data is a no-op that still advances the
-   * applied index.
+   * applied index. Between real threads, this message is just the packed entries (packed-entries.ts).
    */
-  | { type: "apply"; entries: { index: RaftIndex; term: number; data: Uint8Array }[] }
+  | { type: "apply"; entries: Entry[] }
   /** Replaces the whole state with a snapshot. */
   | { type: "restore"; index: RaftIndex; term: number; data: Uint8Array }
   /**
@@ -269,11 +304,7 @@ export type StateInput =
    * Notification: the managers that Raft currently cannot reach. It is sent every second while this node is the leader.
    */
   | { type: "silent-members"; nodeIds: NodeId[] }
-  /**
-   * Tells the state worker whether a request is waiting for a log entry to be applied. While one is waiting, the worker
-   * writes and reports entries immediately. Otherwise it batches them for a few milliseconds.
-   */
-  | { type: "awaited"; isAwaited: boolean }
+  | RequestWaiting
   /** Task statuses from a node, which are proposed in batches. Response: `{ type: "done" }`, once they are applied. */
   | {
       type: "report-status";

@@ -133,6 +133,8 @@ export function createRpcChannel(options: RpcChannelOptions): RpcChannel {
       const payload = encodeNote(note, body);
       if (payload.length > FRAME_BYTES_MAX || !writer.hasCapacity(payload)) return false;
       writer.add(payload, isBulkNote(note));
+      // The leader syncs its log next, and the followers must receive the entries meanwhile.
+      if (note === "raft") writer.flush();
       return true;
     },
     onNote: (note, handler) => serving.onNote(note, handler),

@@ -53,6 +53,8 @@ export type ConnectOptions = {
    * manager fails.
    */
   minLevel?: number;
+  /** The name to send in the TLS handshake (SNI). It plays no part in authentication. */
+  serverName?: string;
   notes?: RpcNoteHandlers;
   /** The methods that the manager may call over this connection. @default none */
   handlers?: RpcHandlers;
@@ -83,6 +85,7 @@ export async function connectRpc(options: ConnectOptions): Promise<RpcConnection
   const deadlineMs = performance.now() + timeoutMs;
   const socket = await openSocket(addr, timeoutMs, {
     ...(tls ? contextOptions(tls) : {}),
+    ...(options.serverName === undefined ? {} : { servername: options.serverName }),
     ca: trust.authorities.map((authority) => authority.toString()),
     // Disable the TLS library's rejection, because it checks expiry against the host's clock, which may be wrong.
     // inspectPeer() verifies the certificate below.

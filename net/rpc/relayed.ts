@@ -223,6 +223,7 @@ function createRelayWriter(
       // call.
       queueMicrotask(() => onFull("the send queue to the relaying manager is full"));
     },
+    flush: () => undefined,
     addIfIdle: () => {},
     hasCapacity: () => !isEnded,
     byteCount: 0,

@@ -8,10 +8,12 @@
  *    the peer's certificate is no longer trusted.
  */
 import type { X509Certificate } from "node:crypto";
+import { Socket } from "node:net";
 import { type Server, type TLSSocket, createServer } from "node:tls";
 import { ClusterError } from "../../core/errors.ts";
 import { createConnection, describe } from "./connection.ts";
 import { isProtocolUnknown, type OwnedConnection } from "./channel.ts";
+import { divertRaft } from "./divert.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import { RELAY_QUEUE_BYTES_MAX } from "./relay.ts";
 import { clusterTimeMs, type TlsIdentity } from "../pki/identity.ts";
@@ -56,6 +58,8 @@ export type RpcServerOptions = {
   onConnection?: (connection: RpcConnection) => void;
   /** Receives each incoming stream (net/stream) and must close it eventually. @default streams are rejected */
   onStream?: (socket: TLSSocket, nodeId: string) => void;
+  /** Takes over the descriptor of each socket that is meant for the consensus thread (divert.ts). */
+  onRaftSocket?: (fd: number) => void;
   /**
    * A logging callback. It receives unexpected exceptions from handlers, and the errors that caused connections to be
    * rejected.
@@ -105,6 +109,42 @@ export type RpcServer = {
  * @throws {ClusterError} with code `unavailable` if the address cannot be bound.
  */
 export async function startRpcServer(options: RpcServerOptions): Promise<RpcServer> {
+  const { server, onSocket, operations } = createRpcServer(options);
+  let isDiverted: ((socket: Socket) => boolean) | undefined;
+  // In Bun, this event delivers the TLSSocket itself, before its handshake.
+  server.on("connection", (socket: TLSSocket) => {
+    if (!isDiverted?.(socket)) onSocket(socket);
+  });
+  await listen(server, options);
+  if (options.onRaftSocket) isDiverted = divertRaft(server, options.onRaftSocket);
+  server.on("error", (error) => options.onError?.("listener", error));
+  const address = server.address();
+  const port = typeof address === "object" && address ? address.port : options.port;
+  return { port, ...operations };
+}
+
+/** Creates a server without a port, for sockets that another thread has accepted. `accept` takes a descriptor. */
+export function serveAcceptedSockets(
+  options: ServeOptions,
+): Omit<RpcServer, "port"> & { accept(fd: number): void } {
+  const { server, onSocket, operations } = createRpcServer(options);
+  // The TLS socket appears only after the handshake, which `handshakeTimeout` limits.
+  server.prependListener("secureConnection", onSocket);
+  return {
+    ...operations,
+    accept: (fd) => {
+      const socket = new Socket();
+      socket.on("error", () => socket.destroy());
+      // Bun, unlike Node, opens a descriptor with connect().
+      socket.connect({ fd } as never);
+      server.emit("connection", socket);
+    },
+  };
+}
+
+type ServeOptions = Omit<RpcServerOptions, "host" | "port" | "onRaftSocket">;
+
+function createRpcServer(options: ServeOptions) {
   const limits = { ...DEFAULT_LIMITS, ...options.limits };
   const { sockets, opening, onSocket, ready } = trackSockets(limits);
   const open = new Map<RpcConnection, OwnedConnection & { certificate?: X509Certificate }>();
@@ -216,17 +256,9 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
     },
     onSecure,
   );
-  // In Bun, this event delivers the TLSSocket itself, before its handshake.
-  server.on("connection", (socket) => onSocket(socket as TLSSocket));
   server.on("tlsClientError", (_error, socket) => socket?.destroy());
 
-  await listen(server, options);
-  server.on("error", (error) => options.onError?.("listener", error));
-  const address = server.address();
-  const port = typeof address === "object" && address ? address.port : options.port;
-
-  return {
-    port,
+  const operations: Omit<RpcServer, "port"> = {
     setTls: (identity) => {
       const next = trustFor(identity);
       server.setSecureContext(tlsOptions(identity));
@@ -259,6 +291,7 @@ export async function startRpcServer(options: RpcServerOptions): Promise<RpcServ
       for (const socket of sockets) socket.destroy();
     },
   };
+  return { server, onSocket, operations };
 }
 
 /**

@@ -185,3 +185,6 @@ function plainAddress(address: string | undefined): string {
 
 /** The ALPN protocol name of a node-to-node stream. Do not change it: released versions use this value. */
 export const STREAM_ALPN = "shoal-line";
+
+/** The TLS server name with which a manager asks for a connection to the consensus thread (divert.ts). */
+export const RAFT_SERVER_NAME = "raft.shoal.invalid";

@@ -23,6 +23,8 @@ const LINGER_MS = 1_000;
 export type Writer = {
   /** Queues a message. Does nothing after end(). */
   add(payload: Uint8Array, isBulk?: boolean): void;
+  /** Writes the queued messages now, for a caller that is about to block. */
+  flush(): void;
   /**
    * Queues a keepalive message if the connection is idle. It is idle if no urgent (non-bulk) message has been queued
    * since the previous call.
@@ -92,6 +94,7 @@ export function createWriter(
 
   return {
     add,
+    flush,
     addIfIdle: (payload) => {
       if (isIdle) add(payload);
       isIdle = true;

@@ -134,6 +134,7 @@ async function main(config: MemberConfig): Promise<void> {
     tls: config.tls,
     clusterId: config.clusterId,
     ...serving,
+    onRaftSocket: manager.acceptRaftSocket,
     onError: (where, error) => log.warn({ where, err: String(error) }, "RPC"),
   });
   if (config.founding && !manager.readLocal((view) => view.cluster())) {

@@ -127,6 +127,7 @@ export type ThreadsOptions = ManagerStart &
     | "isEvicted"
     | "lastKnownAddr"
     | "namedManagers"
+    | "admitPeer"
     | "onUnknownPeer"
     | "forwardProposal"
     | "onStateOutput"
@@ -139,7 +140,10 @@ export type ManagerThreads = {
   stop(): Promise<void>;
 };
 export type ListenOptions = Required<
-  Pick<RpcServerOptions, "handlers" | "notes" | "admit" | "onConnection" | "onStream">
+  Pick<
+    RpcServerOptions,
+    "handlers" | "notes" | "admit" | "onConnection" | "onStream" | "onRaftSocket"
+  >
 >;
 
 export function createLifecycleCore({

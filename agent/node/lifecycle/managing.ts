@@ -76,6 +76,7 @@ export async function startManaging(
       }),
     }),
     onStream: streams.accept,
+    onRaftSocket: manager.acceptRaftSocket,
     notes: {
       ...relays.notes,
       raft: (body, connection) => rpc.onRaftNote(connection, body.data),
@@ -175,6 +176,14 @@ function threadOptions(lifecycle: Lifecycle, member: Member): ThreadsOptions {
     isEvicted: (id) => member.identity.formerManagers?.includes(id) === true,
     lastKnownAddr: (id) => member.identity.managers.find((m) => m.nodeId === id)?.addr,
     namedManagers: () => namedManagers(member),
+    admitPeer: (nodeId, peerLevel) =>
+      ifStarted(({ level, departures }) =>
+        admit(
+          { nodeId, role: "manager" },
+          { level: peerLevel, role: "manager" },
+          { level, wasRemoved: departures.wasRemoved(nodeId) },
+        ),
+      ),
     onUnknownPeer: (id) => ifStarted(({ departures }) => departures.verifyManager(id)),
     forwardProposal: async ({ nodeId, addr, term }, data, timeoutMs) => {
       await pool.request(nodeId, addr, "propose", { data, term }, { timeoutMs });

@@ -9,6 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MessageChannel, type MessagePort, Worker } from "node:worker_threads";
 import { type WorkerClient, workerClient } from "../../../agent/host/worker-client.ts";
+import { unpackEntries } from "../../../core/threads/packed-entries.ts";
 import type {
   ConsensusResponse,
   ConsensusInput,
@@ -104,7 +105,9 @@ async function start(
 function serveState(port: MessagePort, state: FakeState): void {
   const post = (message: StateToConsensus) => port.postMessage(message);
   state.propose = (id, data) => post({ type: "propose", id, data });
-  port.on("message", (message: ConsensusToState) => {
+  port.on("message", (posted: ConsensusToState | Uint8Array) => {
+    const message: ConsensusToState =
+      posted instanceof Uint8Array ? { type: "apply", entries: unpackEntries(posted) } : posted;
     switch (message.type) {
       case "apply":
         for (const entry of message.entries) {

@@ -1,7 +1,14 @@
 import { expect, test } from "bun:test";
+import { readdirSync } from "node:fs";
+import type { ConsensusOutput } from "../../../core/threads/protocol.ts";
+import type { TlsIdentity } from "../../../net/pki/identity.ts";
+import { connectRpc } from "../../../net/rpc/client.ts";
+import { RAFT_SERVER_NAME } from "../../../net/rpc/tls.ts";
 import { createRaftTransport } from "../../../net/rpc/raft-transport.ts";
 import { startRpcServer } from "../../../net/rpc/server.ts";
 import { makeCluster, makeNode, until } from "./identities.ts";
+
+const IGNORED = { onFailure: () => {}, onFrame: () => {}, toMain: () => {} };
 
 test("sends to the configured peers with the current certificate, and reports unreachable peers", async () => {
   const cluster = await makeCluster("cluster1");
@@ -21,7 +28,7 @@ test("sends to the configured peers with the current certificate, and reports un
     onConnection: () => void connectionCount++,
   });
   const failed: string[] = [];
-  const lines = createRaftTransport((nodeId) => failed.push(nodeId));
+  const lines = createRaftTransport({ ...IGNORED, onFailure: (nodeId) => failed.push(nodeId) });
   const peers = [{ nodeId: "m2", addr: `127.0.0.1:${server.port}` }];
   try {
     expect(lines.send("m2", Uint8Array.of(1))).toBe(false);
@@ -63,7 +70,7 @@ test("does not send to a manager whose version is older than the cluster's", asy
     notes: { raft: () => void receivedCount++ },
   });
   const failed: string[] = [];
-  const lines = createRaftTransport((nodeId) => failed.push(nodeId));
+  const lines = createRaftTransport({ ...IGNORED, onFailure: (nodeId) => failed.push(nodeId) });
   const peers = [{ nodeId: "m2", addr: `127.0.0.1:${server.port}` }];
   try {
     lines.configure({ tls: ours, peers, level: 1 });
@@ -77,4 +84,103 @@ test("does not send to a manager whose version is older than the cluster's", asy
     lines.close();
     await server.close();
   }
+});
+
+/** Starts manager m2, whose only configured peer is m1. Its port diverts Raft sockets to its transport. */
+async function startReceiver() {
+  const cluster = await makeCluster("cluster1");
+  const tls = await makeNode(cluster, "manager", "m2");
+  const direct: string[] = [];
+  const throughPort: number[] = [];
+  const outputs: ConsensusOutput[] = [];
+  const transport = createRaftTransport({
+    ...IGNORED,
+    onFrame: (from, data) => direct.push(`${from} ${data[0]}`),
+    toMain: (output) => outputs.push(output),
+  });
+  transport.configure({ tls, peers: [{ nodeId: "m1", addr: "127.0.0.1:1" }], level: 1 });
+  const server = await startRpcServer({
+    host: "127.0.0.1",
+    port: 0,
+    tls,
+    handlers: {},
+    notes: { raft: ({ data }) => void throughPort.push(data[0] ?? -1) },
+    onRaftSocket: (fd) => transport.accept(fd),
+  });
+  const addr = `127.0.0.1:${server.port}`;
+  return {
+    cluster,
+    tls,
+    addr,
+    transport,
+    direct,
+    throughPort,
+    outputs,
+    connect: (caller: TlsIdentity) =>
+      connectRpc({ addr, tls: caller, timeoutMs: 10_000, serverName: RAFT_SERVER_NAME }),
+    [Symbol.asyncDispose]: async () => {
+      transport.close();
+      await server.close();
+    },
+  };
+}
+
+test("a peer's transport reaches the receiver's transport, and other callers reach the port's server", async () => {
+  await using receiver = await startReceiver();
+  const { addr, direct, throughPort, outputs } = receiver;
+  const tls = await makeNode(receiver.cluster, "manager", "m1");
+  const sender = createRaftTransport(IGNORED);
+  const released = await connectRpc({ addr, tls, timeoutMs: 10_000 });
+  try {
+    sender.configure({ tls, peers: [{ nodeId: "m2", addr }], level: 1 });
+    for (const value of [1, 2]) sender.send("m2", Uint8Array.of(value));
+    released.note("raft", { data: Uint8Array.of(3) });
+    await until("all frames have arrived", () => direct.length + throughPort.length === 3);
+    expect({ direct, throughPort }).toEqual({ direct: ["m1 1", "m1 2"], throughPort: [3] });
+    expect(outputs[0]).toEqual({ type: "peer-seen", nodeId: "m1", host: "127.0.0.1" });
+  } finally {
+    sender.close();
+    released.close();
+  }
+});
+
+test("frames from an unknown manager go to the main thread, which can disconnect that manager", async () => {
+  await using receiver = await startReceiver();
+  const connection = await receiver.connect(await makeNode(receiver.cluster, "manager", "m9"));
+  const closed = new Promise((resolve) => connection.onClose(resolve));
+  connection.note("raft", { data: Uint8Array.of(1) });
+  await until("the frame has arrived", () => receiver.outputs.length > 0);
+  expect(receiver.outputs).toMatchObject([{ type: "unknown-peer-message", from: "m9" }]);
+  expect(receiver.direct).toEqual([]);
+  receiver.transport.disconnect("m9", { code: "forbidden", message: "removed" });
+  expect(await closed).toBe("removed");
+});
+
+test("the server name gives a worker and another cluster's manager no access", async () => {
+  await using receiver = await startReceiver();
+  const worker = await receiver.connect(await makeNode(receiver.cluster, "worker", "m1"));
+  worker.note("raft", { data: Uint8Array.of(1) });
+  // The response proves that the note before it has been handled.
+  await expect(worker.request("heartbeat", { sessionId: "s" })).rejects.toThrow("does not serve");
+  worker.close();
+  const foreign = await makeNode(await makeCluster("cluster1"), "manager", "m1");
+  const caCertificatePem = receiver.tls.caCertificatePem;
+  await expect(receiver.connect({ ...foreign, caCertificatePem })).rejects.toThrow();
+  expect([...receiver.direct, ...receiver.outputs, ...receiver.throughPort]).toEqual([]);
+});
+
+test("closed connections leave no descriptors, also above the rate at which sockets are diverted", async () => {
+  await using receiver = await startReceiver();
+  const tls = await makeNode(receiver.cluster, "manager", "m1");
+  (await receiver.connect(tls)).close();
+  const countOpen = () => readdirSync("/proc/self/fd").length;
+  const before = countOpen();
+  const connections = await Promise.all(Array.from({ length: 80 }, () => receiver.connect(tls)));
+  for (const connection of connections) connection.note("raft", { data: Uint8Array.of(1) });
+  await until(
+    "all frames have arrived",
+    () => receiver.direct.length + receiver.throughPort.length === 80,
+  );
+  for (const connection of connections) connection.close();
+  await until("the descriptors are closed", () => countOpen() <= before);
 });
