@@ -2,7 +2,8 @@
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
-import { addClientCommands } from "./client/cli/commands.ts";
+import { acceptVersionEverywhere, addGlobalEndpointOptions } from "./client/cli/endpoint-options.ts";
+import { refuseHostCommandsOutsideLinux } from "./client/cli/host-commands.ts";
 import { exitOnOutputError } from "./client/cli/print.ts";
 import { withSlashes } from "./client/client-os.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "./host/default-paths.ts";
@@ -107,7 +108,14 @@ program
     await runAgent(flags);
   });
 
-addClientCommands(program, spawnWorker);
+addGlobalEndpointOptions(program);
+refuseHostCommandsOutsideLinux(program);
+// The agent would keep the definitions of the client commands in memory for as long as it runs.
+if (process.argv[2] !== "agent") {
+  const { addClientCommands } = await import("./client/cli/commands.ts");
+  addClientCommands(program, spawnWorker);
+}
+acceptVersionEverywhere(program);
 
 // Parse the arguments only when run as the main module. The documentation generator and the compatibility test import
 // this file just to inspect the commands. In the Windows binary, import.meta.main is false, because Bun compares

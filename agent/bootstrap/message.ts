@@ -8,7 +8,7 @@ import { decode, encode } from "msgpackr";
 import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import { KDF_LABELS, SEAL_CONTEXTS } from "../../core/frozen.ts";
-import { BOOTSTRAP_BYTES_MAX } from "../../net/rpc/schemas.ts";
+import { BOOTSTRAP_BYTES_MAX } from "../../net/rpc/limits.ts";
 
 /** Minimum length of the secret: 32 hex digits are 128 bits. */
 export const SECRET_LENGTH_MIN = 32;

@@ -3,7 +3,7 @@ import { z } from "zod";
 import { ClusterError } from "../../core/errors.ts";
 import type { ClusterImage } from "../../core/objects/image.ts";
 import { parseJson } from "../../core/parse-json.ts";
-import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
+import { LAYER_DIGEST } from "../../net/rpc/limits.ts";
 import { sha256 } from "../blobs/store.ts";
 
 /** Names the owner in the manifest, so that the same content has another ID in each stack. */

@@ -1,6 +1,6 @@
 /** The requests of a push, as the API and an import on a manager use them. */
 import { z } from "zod";
-import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
+import { LAYER_DIGEST } from "../../net/rpc/limits.ts";
 import { CONFIG_BYTES_MAX, LAYERS_MAX } from "./manifest.ts";
 
 export const blobDigest = z.string().regex(LAYER_DIGEST);

@@ -6,7 +6,7 @@ import { addressDigits } from "../../net/mesh/plan/family.ts";
 import { PROTOCOL_NUMBERS } from "../../net/mesh/plan/names.ts";
 import type { PortConnections } from "../../net/rpc/methods.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
-import { PORT_CONNECTIONS_MAX } from "../../net/rpc/schemas.ts";
+import { PORT_CONNECTIONS_MAX } from "../../net/rpc/limits.ts";
 
 /** Returns a function that counts this node's connections. Concurrent callers share one read of the conntrack table. */
 export function createConnectionCount(

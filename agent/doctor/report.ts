@@ -1,6 +1,6 @@
 /** Builds, sorts and validates the findings and reports of `shoal net doctor`. */
 import type { NetFinding, NetNodeReport, NetReport } from "../../net/rpc/methods.ts";
-import { FINDINGS_MAX } from "../../net/rpc/schemas.ts";
+import { FINDINGS_MAX } from "../../net/rpc/limits.ts";
 import { plainLine } from "../host/plain-text.ts";
 
 const TEXT_CHARACTERS_MAX = 600;

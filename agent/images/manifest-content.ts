@@ -3,7 +3,7 @@
  * unchanged, and the layers that they list. Layers for other platforms are never fetched, because the engine requests
  * only its own platform.
  */
-import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
+import { LAYER_DIGEST } from "../../net/rpc/limits.ts";
 import type { Content } from "./loopback-registry.ts";
 import type { Manifest, Registry } from "./registry.ts";
 

@@ -9,7 +9,7 @@
  */
 import { ClusterError, reasonOf } from "../../core/errors.ts";
 import type { LayerSource } from "../../net/rpc/methods.ts";
-import { LAYER_DIGEST } from "../../net/rpc/schemas.ts";
+import { LAYER_DIGEST } from "../../net/rpc/limits.ts";
 import { decodeRegistryAuth } from "../reconciler/registry-auth.ts";
 import type { Endpoint } from "./endpoints.ts";
 

@@ -4,7 +4,7 @@
  */
 import type { LogOpen, LogTask, RpcNote, RpcNotes } from "../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
-import { LOG_TASKS_MAX } from "../../net/rpc/schemas.ts";
+import { LOG_TASKS_MAX } from "../../net/rpc/limits.ts";
 import {
   endedStream,
   type LogOpener,

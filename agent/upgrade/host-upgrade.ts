@@ -9,7 +9,6 @@ import type { Logger } from "../host/logger.ts";
 import { removeStandby } from "../host/standby-socket.ts";
 import { updateUnits } from "../host/units.ts";
 import { createPatchStore } from "./staging.ts";
-import { applyPatch } from "./patch.ts";
 import {
   architectureOf,
   readBinaryVersion,
@@ -123,6 +122,7 @@ export function createHostUpgrade(options: {
     const tried = trialBinaryPath(path, wish.sha256);
     const fresh = `${tried}.part`;
     try {
+      const { applyPatch } = await import("./patch.ts");
       const made = await applyPatch({
         patch: patches.pathOf(wish.id),
         base: RUNNING_BINARY,

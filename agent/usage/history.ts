@@ -6,7 +6,7 @@
 import { appendFileSync, mkdirSync, readdirSync, rmSync, statSync } from "node:fs";
 import { join } from "node:path";
 import type { UsagePoint } from "../../net/rpc/methods.ts";
-import { USAGE_POINTS_MAX } from "../../net/rpc/schemas.ts";
+import { USAGE_POINTS_MAX } from "../../net/rpc/limits.ts";
 import { read } from "./cgroups.ts";
 
 export const HISTORY_MS = 8 * 3_600_000;

@@ -1,6 +1,6 @@
 /** The schemas of the RPCs for image cleanup (agent/image-cleanup) and cluster images (agent/cluster-images). */
 import { z } from "zod";
-import { LAYER_DIGEST } from "./schemas.ts";
+import { LAYER_DIGEST } from "./limits.ts";
 
 export const IMAGES_PER_REQUEST_MAX = 20;
 /** An image with more tags and digests is never removed. */

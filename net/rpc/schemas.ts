@@ -1,5 +1,5 @@
 /**
- * Schemas and size limits of the objects that RPCs carry. Strings and lists are bounded, so that a peer cannot make a
+ * Schemas of the objects that RPCs carry. Strings and lists are bounded, so that a peer cannot make a
  * message larger than its purpose requires.
  */
 import { z } from "zod";
@@ -14,32 +14,8 @@ import {
 } from "../../core/objects/node.ts";
 import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
 import { SHUTDOWN_PHASES } from "../../core/objects/host-shutdown.ts";
+import { FINDINGS_MAX, LOG_TASKS_MAX, PAYLOADS_MAX, PORT_CONNECTIONS_MAX, USAGE_POINTS_MAX } from "./limits.ts";
 
-/** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
-export const BOOTSTRAP_BYTES_MAX = 4_096;
-/** The maximum number of network attachments in one `detach` request. */
-export const DETACH_MAX = 1_000;
-/**
- * The maximum number of network attachments in one `attachment-names` request. Further attachments follow in the next
- * request.
- */
-export const ATTACHMENT_NAMES_MAX = 50;
-/**
- * The maximum number of secrets and configs that a node may report as cached when it opens a session. The leader
- * resends any that the node does not report.
- */
-export const PAYLOADS_MAX = 1_000;
-/** The maximum number of tasks in one `logs-open` or `logs-more` message. */
-export const LOG_TASKS_MAX = 10_000;
-/** The maximum number of findings in one node's report for `shoal net doctor`. */
-export const FINDINGS_MAX = 300;
-/** The maximum number of entries in one node's list of open connections per published port and task. */
-export const PORT_CONNECTIONS_MAX = 1_000;
-/**
- * The maximum number of samples in a resource usage history. It allows for an agent in a restart loop, which adds a
- * sample at each start.
- */
-export const USAGE_POINTS_MAX = 1_000;
 const USAGE_TASKS_MAX = 10_000;
 /**
  * The maximum length of the lists of IPsec key generations and key IDs that a node reports. In practice each list has
@@ -57,8 +33,6 @@ const KINDS_MAX = 64;
  */
 const DISPLAY_LENGTH_MAX = 4_096;
 
-/** The format of an image layer digest. Registries and engines use only SHA-256 for layers. */
-export const LAYER_DIGEST = /^sha256:[0-9a-f]{64}$/;
 /**
  * The valid forms of a registry host and a repository name. Both become part of a URL, so they exclude every character
  * that could point that URL at another address.
@@ -368,5 +342,3 @@ function isItem(value: unknown): boolean {
   );
 }
 
-/** The number of Docker Swarm subnets that a joining host may list. */
-export const SWARM_SUBNETS_MAX = 256;

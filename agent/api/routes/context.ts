@@ -8,7 +8,6 @@ import type { Engine } from "../../engine/client.ts";
 import type { ApiDeps } from "../../node/lifecycle/node-api.ts";
 import { isLimited } from "../../specs/access.ts";
 import { currentCaller } from "../request/caller.ts";
-import { authorizeActions } from "../authz/write-policy.ts";
 import { asControlError } from "../../specs/request/problem.ts";
 import type { HostUpgrade } from "../../upgrade/host-upgrade.ts";
 import { imageUseActions } from "./image-use.ts";
@@ -52,6 +51,8 @@ export async function propose(context: ApiContext, actions: StoreAction[]): Prom
 export async function authorize(context: ApiContext, actions: StoreAction[]): Promise<void> {
   const caller = currentCaller();
   if (caller && isLimited(caller)) {
+    // Imported on demand, because every agent loads this file for /swarm and the policy imports the placement code.
+    const { authorizeActions } = await import("../authz/write-policy.ts");
     await context.deps.read((view) => authorizeActions(view, actions, caller));
   }
 }

@@ -30,7 +30,7 @@ import {
   joinSchema,
   type ParsedClusterSpec,
   unlockSchema,
-} from "../../specs/request/spec-schema.ts";
+} from "../../specs/request/swarm-schema.ts";
 import { route } from "./route.ts";
 
 const CERT_EXPIRY_NS_MIN = 3_600_000_000_000;

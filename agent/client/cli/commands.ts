@@ -9,8 +9,6 @@ import type { KeeperFlags } from "../../socket/keeper.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "../../host/default-paths.ts";
 import {
-  acceptVersionEverywhere,
-  addGlobalEndpointOptions,
   runLocally,
   runWithClient,
   withEndpoint,
@@ -26,7 +24,6 @@ import { requireDryRunForJson } from "./dry-run-json.ts";
 import { addDeployCommand } from "./deploy-command.ts";
 import { orExit } from "./or-exit.ts";
 import { addMaintenanceCommands } from "./maintenance-commands.ts";
-import { refuseHostCommandsOutsideLinux } from "./host-commands.ts";
 import { addImageCommands } from "./image-commands.ts";
 import { addImportCommands } from "./import-commands.ts";
 import { addOperationCommands } from "./operation-commands.ts";
@@ -48,8 +45,6 @@ import { addStackCommands } from "./stack-commands.ts";
 import { addIngressCommands } from "./ingress-commands.ts";
 
 export function addClientCommands(program: Command, spawn: SpawnWorker): void {
-  addGlobalEndpointOptions(program);
-  refuseHostCommandsOutsideLinux(program);
   program
     .helpCommand(false)
     .command("help")
@@ -85,7 +80,6 @@ export function addClientCommands(program: Command, spawn: SpawnWorker): void {
   addRevocationCommands(program);
   addCompletionCommands(program);
   addWipeCommand(program, spawn);
-  acceptVersionEverywhere(program);
 }
 
 function addInspectionCommands(program: Command): void {

@@ -23,7 +23,7 @@ import { createEngine } from "../../engine/client.ts";
 import { checkEngineFirewall } from "../../engine/firewall.ts";
 import { readSwarmSettings } from "../../engine/swarm.ts";
 import { listenAddrBesideSwarm } from "../../host/swarm-collisions.ts";
-import { SWARM_SUBNETS_MAX } from "../../../net/rpc/schemas.ts";
+import { SWARM_SUBNETS_MAX } from "../../../net/rpc/limits.ts";
 import { firstReport } from "../../inventory/reporter.ts";
 import { type Certified, enterCluster } from "./enter.ts";
 import { joinListener } from "./join-listen.ts";

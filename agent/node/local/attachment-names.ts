@@ -11,7 +11,7 @@ import { z } from "zod";
 import type { AssignmentsMessage, EndpointEntry } from "../../../core/dispatcher/assignment.ts";
 import type { AttachmentNames } from "../../../core/objects/attachment.ts";
 import { SHORT_ID_LENGTH } from "../../../core/objects/task-hostnames.ts";
-import { ATTACHMENT_NAMES_MAX } from "../../../net/rpc/schemas.ts";
+import { ATTACHMENT_NAMES_MAX } from "../../../net/rpc/limits.ts";
 import { TASK_ID_LABEL } from "../../host/engine-labels.ts";
 import { type Engine, inspectIfPresent } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";

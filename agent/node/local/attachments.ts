@@ -12,7 +12,7 @@ import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts"
 import { ClusterError } from "../../../core/errors.ts";
 import { NETWORK_ID_LABEL } from "../../../net/mesh/plan/docker-network.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
-import { DETACH_MAX } from "../../../net/rpc/schemas.ts";
+import { DETACH_MAX } from "../../../net/rpc/limits.ts";
 import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { TASK_ID_LABEL } from "../../host/engine-labels.ts";

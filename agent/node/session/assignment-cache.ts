@@ -12,7 +12,7 @@ import {
   payloadName,
   type SharedUpdate,
 } from "../../../core/dispatcher/assignment.ts";
-import { PAYLOADS_MAX } from "../../../net/rpc/schemas.ts";
+import { PAYLOADS_MAX } from "../../../net/rpc/limits.ts";
 
 export type AssignmentCache = {
   /**

@@ -1,21 +1,16 @@
 /**
- * Schemas for Docker API request bodies. Parsing drops the zero values that Go omits (`omitempty`), so that equivalent
- * specs from different clients are equal and `"TTY": false` does not replace tasks. Semantic checks are in
- * ../validate/validate.ts.
+ * Schemas for the specs in Docker API request bodies. Parsing drops the zero values that Go omits (`omitempty`), so
+ * that equivalent specs from different clients are equal and `"TTY": false` does not replace tasks. Semantic checks are
+ * in ../validate/validate.ts.
  *
  * Source: Docker Engine API v1.41; moby api/types/swarm.
  */
 import { isIP } from "node:net";
 import { z } from "zod";
 import { WHOLE_TEXT } from "../../host/shape.ts";
+import { anyCase, count, flag, integer, logDriverSchema, text, textMap, texts } from "./field-schemas.ts";
 import { isEmptyMap, omitEmpty } from "./go-values.ts";
 
-const text = z.string().exactOptional();
-const texts = z.array(z.string()).exactOptional();
-const textMap = z.record(z.string(), z.string());
-const flag = z.boolean().exactOptional();
-const integer = z.int().exactOptional();
-const count = z.int().nonnegative().exactOptional();
 const record = z.looseObject({});
 
 /** Returns a schema for an optional enum that also accepts "". Any other string fails with `errorMessage`. */
@@ -29,18 +24,6 @@ function oneOf<const W extends string>(
         typeof input === "string" ? `${WHOLE_TEXT}${errorMessage(input)}` : undefined,
     })
     .exactOptional();
-}
-
-/**
- * Wraps `schema` so that it accepts the `allowed` enum values in any letter case, as Swarm does. Other values reach
- * `schema` unchanged, so that an error quotes them as they were sent.
- */
-function anyCase<T extends z.ZodType>(allowed: readonly string[], schema: T) {
-  const fold = (value: unknown) =>
-    typeof value === "string" && allowed.includes(value.toLowerCase())
-      ? value.toLowerCase()
-      : value;
-  return z.preprocess(fold, schema).exactOptional();
 }
 
 const MOUNT_TYPES = ["bind", "volume", "tmpfs", "image", "cluster", "npipe"];
@@ -250,11 +233,6 @@ const placementSchema = struct({
   Platforms: z.array(struct({ Architecture: text, OS: text })).exactOptional(),
 });
 
-const logDriverSchema = z.object({
-  Name: z.string().default(""),
-  Options: textMap.exactOptional(),
-});
-const taskDefaultsSchema = z.object({ LogDriver: logDriverSchema.exactOptional() });
 
 const pluginPrivileges = z
   .array(struct({ name: text, description: text, value: texts }))
@@ -399,99 +377,3 @@ export const networkCreateSchema = z.object({
 });
 export type NetworkCreate = z.output<typeof networkCreateSchema>;
 
-/** An entry of CAConfig.ExternalCAs. */
-const externalCa = z.object({
-  Protocol: text,
-  URL: text,
-  Options: textMap.exactOptional(),
-  CACert: text,
-});
-
-export const clusterSpecSchema = z.object({
-  Name: z.string().default(""),
-  Labels: textMap.default({}),
-  Orchestration: z
-    .object({ TaskHistoryRetentionLimit: z.int().default(0) })
-    .default({ TaskHistoryRetentionLimit: 0 }),
-  Raft: z
-    .object({
-      SnapshotInterval: z.int().nonnegative().default(0),
-      KeepOldSnapshots: z.int().nonnegative().default(0),
-      LogEntriesForSlowFollowers: z.int().nonnegative().default(0),
-      ElectionTick: z.int().nonnegative().default(0),
-      HeartbeatTick: z.int().nonnegative().default(0),
-    })
-    .exactOptional(),
-  Dispatcher: z.object({ HeartbeatPeriod: z.int().default(0) }).exactOptional(),
-  CAConfig: z
-    .object({
-      NodeCertExpiry: z.int().default(0),
-      ForceRotate: integer,
-      ExternalCAs: z.array(externalCa).exactOptional(),
-      SigningCACert: text,
-      SigningCAKey: text,
-    })
-    .exactOptional(),
-  TaskDefaults: taskDefaultsSchema.default({}),
-  EncryptionConfig: z
-    .object({ AutoLockManagers: z.boolean().default(false) })
-    .default({ AutoLockManagers: false }),
-});
-export type ParsedClusterSpec = z.output<typeof clusterSpecSchema>;
-
-const AVAILABILITIES = ["active", "pause", "drain"] as const;
-const availability = anyCase(AVAILABILITIES, z.enum(AVAILABILITIES).or(z.literal("")));
-
-/** Body of POST /swarm/init. */
-export const initSchema = z.object({
-  ListenAddr: text,
-  AdvertiseAddr: text,
-  DataPathAddr: text,
-  DataPathPort: count,
-  ForceNewCluster: flag,
-  Spec: z
-    .object({
-      Name: text,
-      Labels: textMap.exactOptional(),
-      Orchestration: z.object({ TaskHistoryRetentionLimit: integer }).exactOptional(),
-      Raft: z
-        .object({
-          SnapshotInterval: count,
-          KeepOldSnapshots: count,
-          LogEntriesForSlowFollowers: count,
-          ElectionTick: count,
-          HeartbeatTick: count,
-        })
-        .exactOptional(),
-      Dispatcher: z.object({ HeartbeatPeriod: count }).exactOptional(),
-      CAConfig: z
-        .object({
-          NodeCertExpiry: count,
-          ForceRotate: count,
-          ExternalCAs: z.array(externalCa).exactOptional(),
-          SigningCACert: text,
-          SigningCAKey: text,
-        })
-        .exactOptional(),
-      TaskDefaults: taskDefaultsSchema.exactOptional(),
-      EncryptionConfig: z.object({ AutoLockManagers: flag }).exactOptional(),
-    })
-    .exactOptional(),
-  AutoLockManagers: flag,
-  Availability: availability,
-  DefaultAddrPool: texts,
-  SubnetSize: integer,
-});
-
-/** Body of POST /swarm/unlock. */
-export const unlockSchema = z.object({ UnlockKey: text });
-
-/** Body of POST /swarm/join. */
-export const joinSchema = z.object({
-  ListenAddr: text,
-  AdvertiseAddr: text,
-  DataPathAddr: text,
-  RemoteAddrs: z.array(z.string()).default([]),
-  JoinToken: z.string().default(""),
-  Availability: availability,
-});

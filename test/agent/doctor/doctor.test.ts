@@ -12,7 +12,8 @@ import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import { emptyTable } from "../../../net/endpoints/table.ts";
 import type { NetFinding, NetNodeReport } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
-import { FINDINGS_MAX, netNodeReport } from "../../../net/rpc/schemas.ts";
+import { FINDINGS_MAX } from "../../../net/rpc/limits.ts";
+import { netNodeReport } from "../../../net/rpc/schemas.ts";
 import { createFakePorts, makeNode, NODE_ID, START_MS } from "../api/fake-ports.ts";
 
 const OTHER_ID = "node2aaaaaaaaaaaaaaaaaaaa";

@@ -6,8 +6,8 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { z } from "zod";
 import { containerPlan } from "../../../agent/reconciler/container-spec.ts";
+import { clusterSpecSchema } from "../../../agent/specs/request/swarm-schema.ts";
 import {
-  clusterSpecSchema,
   networkCreateSchema,
   serviceSpecSchema,
 } from "../../../agent/specs/request/spec-schema.ts";

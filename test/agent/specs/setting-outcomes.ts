@@ -1,6 +1,6 @@
 /**
  * The outcome of every field of a service, a network and the swarm spec in Docker Engine API 1.56. A new field in
- * agent/specs/request/spec-schema.ts needs a row here. Paths skip list indexes.
+ * agent/specs/request/spec-schema.ts or swarm-schema.ts needs a row here. Paths skip list indexes.
  */
 
 /** Other fields that the sample value needs, by path. */

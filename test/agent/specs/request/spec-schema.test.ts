@@ -1,8 +1,7 @@
 import { expect, test } from "bun:test";
 import { parseBody } from "../../../../agent/specs/request/body.ts";
+import { initSchema, joinSchema } from "../../../../agent/specs/request/swarm-schema.ts";
 import {
-  initSchema,
-  joinSchema,
   serviceSpecSchema,
 } from "../../../../agent/specs/request/spec-schema.ts";
 
