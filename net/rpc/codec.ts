@@ -80,6 +80,20 @@ const packr = new Packr({
 const textEncoder = new TextEncoder();
 const textDecoder = new TextDecoder("utf-8", { fatal: true });
 
+const PACK_BUFFER_BYTES = 8 * 1024;
+const PACK_BUFFER_BYTES_MAX = 1024 * 1024;
+
+/**
+ * msgpackr grows its buffer to four times the largest message and never shrinks it, so one large message would cost the
+ * thread that memory for good.
+ */
+function pack(value: unknown): Uint8Array {
+  const bytes = packr.pack(value);
+  if (bytes.buffer.byteLength > PACK_BUFFER_BYTES_MAX)
+    packr.useBuffer(Buffer.allocUnsafeSlow(PACK_BUFFER_BYTES));
+  return bytes;
+}
+
 /** Encodes a message as an array that starts with the number of its kind. */
 export function encodeMessage(message: RpcMessage): Uint8Array {
   const kind = KIND_NUMBERS[message.kind];
@@ -87,7 +101,7 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
     case "hello":
       // Keep this element order for compatibility. Version 0.1.0 reads `protocol.oldest` as the only protocol version,
       // and ignores elements that it does not know.
-      return packr.pack([
+      return pack([
         kind,
         message.protocol.oldest,
         message.level,
@@ -95,19 +109,19 @@ export function encodeMessage(message: RpcMessage): Uint8Array {
         ...(message.atMs === undefined ? [] : [message.atMs]),
       ]);
     case "request":
-      return packr.pack([kind, message.id, message.method, encodeBody(message.params)]);
+      return pack([kind, message.id, message.method, encodeBody(message.params)]);
     case "answer":
-      return packr.pack([kind, message.id, encodeBody(message.result)]);
+      return pack([kind, message.id, encodeBody(message.result)]);
     case "error":
-      return packr.pack([kind, message.id, encodeBody(message.error)]);
+      return pack([kind, message.id, encodeBody(message.error)]);
     case "note":
-      return packr.pack([kind, message.note, encodeBody(message.body)]);
+      return pack([kind, message.note, encodeBody(message.body)]);
     case "ping":
-      return packr.pack([kind]);
+      return pack([kind]);
     case "bye":
-      return packr.pack([kind, encodeBody(message.error)]);
+      return pack([kind, encodeBody(message.error)]);
     case "part":
-      return packr.pack([kind, message.isLast, message.bytes]);
+      return pack([kind, message.isLast, message.bytes]);
     default:
       return unreachable(message);
   }

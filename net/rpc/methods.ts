@@ -24,8 +24,34 @@ import type {
   NetReport,
   RegistryPause,
 } from "./payloads.ts";
-import { ATTACHMENT_NAMES_MAX, DETACH_MAX, BOOTSTRAP_BYTES_MAX, LAYER_DIGEST, LOG_TASKS_MAX, SWARM_SUBNETS_MAX } from "./limits.ts";
-import { assignmentsMessage, attachmentNames, bytes, count, encryption, layerSource, logEnd, logOpen, logTask, nothing, pem, registryPause, relayedPeer, sessionOpen, shortText, streamRequest, taskStatus, text } from "./schemas.ts";
+import {
+  ATTACHMENT_NAMES_MAX,
+  DETACH_MAX,
+  BOOTSTRAP_BYTES_MAX,
+  LAYER_DIGEST,
+  LOG_TASKS_MAX,
+  SWARM_SUBNETS_MAX,
+} from "./limits.ts";
+import {
+  assignmentsMessage,
+  attachmentNames,
+  bytes,
+  count,
+  encryption,
+  layerSource,
+  logEnd,
+  logOpen,
+  logTask,
+  nothing,
+  pem,
+  registryPause,
+  relayedPeer,
+  sessionOpen,
+  shortText,
+  streamRequest,
+  taskStatus,
+  text,
+} from "./schemas.ts";
 import { volumeReport } from "./volume-schemas.ts";
 import type { ShutdownProgress } from "../../core/objects/host-shutdown.ts";
 import type { ClusterImage } from "../../core/objects/image.ts";

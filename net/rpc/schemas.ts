@@ -14,7 +14,13 @@ import {
 } from "../../core/objects/node.ts";
 import { TASK_STATE_ORDER, type TaskState, type TaskStatus } from "../../core/objects/task.ts";
 import { SHUTDOWN_PHASES } from "../../core/objects/host-shutdown.ts";
-import { FINDINGS_MAX, LOG_TASKS_MAX, PAYLOADS_MAX, PORT_CONNECTIONS_MAX, USAGE_POINTS_MAX } from "./limits.ts";
+import {
+  FINDINGS_MAX,
+  LOG_TASKS_MAX,
+  PAYLOADS_MAX,
+  PORT_CONNECTIONS_MAX,
+  USAGE_POINTS_MAX,
+} from "./limits.ts";
 
 const USAGE_TASKS_MAX = 10_000;
 /**
@@ -341,4 +347,3 @@ function isItem(value: unknown): boolean {
     typeof value.body === "object"
   );
 }
-

@@ -125,3 +125,10 @@ describe("decodeMessage()", () => {
     expect(read).toEqual({ kind: "bye", error: { code: "internal", message: "m" } });
   });
 });
+
+test("a large message does not leave a large buffer behind, and stays intact", () => {
+  const body = { data: new Uint8Array(3_000_000).fill(7) };
+  const large = encodeMessage({ kind: "note", note: "raft", body });
+  expect(encodeMessage({ kind: "ping" }).buffer.byteLength).toBeLessThan(100_000);
+  expect(decodeMessage(large)).toEqual({ kind: "note", note: "raft", body });
+});
