@@ -60,8 +60,11 @@ export async function freePorts(count: number): Promise<number[]> {
   );
 }
 
-export function residentMiB(pid: number): number {
-  const line = /VmRSS:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, "utf8"));
+/** Returns a process's resident memory, its anonymous part (RssAnon) or its peak (VmHWM). */
+export function residentMiB(pid: number, field: "VmRSS" | "RssAnon" | "VmHWM" = "VmRSS"): number {
+  const line = new RegExp(`${field}:\\s+(\\d+) kB`).exec(
+    readFileSync(`/proc/${pid}/status`, "utf8"),
+  );
   return Number(line?.[1]) / 1024;
 }
 

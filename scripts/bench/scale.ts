@@ -14,7 +14,7 @@ import { type ServiceSpec, TASKS_PER_SERVICE_MAX } from "../../core/objects/serv
 import type { StoreAction } from "../../core/store/action.ts";
 import { waitAtMost, waitFor } from "../lab/command.ts";
 import { countOf, parseFlags } from "./flags.ts";
-import { processorMs, type ShoalCluster } from "./raft-cluster.ts";
+import { processorMs, residentMiB, type ShoalCluster } from "./raft-cluster.ts";
 import { costRow, type Measure, repeat, type Report } from "./rows.ts";
 import type { AgentsReport, AgentsStart } from "./scale-agents.ts";
 import { OWN_PARTS, partsOfCommit, type ScaleParts } from "./scale-parts.ts";
@@ -25,6 +25,7 @@ const SMALL_SERVICE_TASKS = 10;
 const LARGE_COUNT = 10;
 const LARGE_BYTES = 1_000_000;
 const LARGE_TASKS = 3;
+const SETTLE_MS = 3_000;
 const PROGRESS_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 20_000;
 const WRITE_RETRY_MS = 20;
@@ -197,6 +198,10 @@ async function measure(bench: Bench, report: Report): Promise<void> {
       shoal.residentMiB(member),
     );
   }
+  const leader = await shoal.leader();
+  add("peak memory of the leader", "MiB", residentMiB(leader.pid, "VmHWM"));
+  await Bun.sleep(SETTLE_MS);
+  add(`memory of the leader ${SETTLE_MS / 1_000} s later`, "MiB", residentMiB(leader.pid));
   if (shoal.members.length < 3) return;
   await until("every host to be connected", () => fleet.report().connected === hosts);
   const lostBefore = fleet.report().lost;
