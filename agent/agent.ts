@@ -2,6 +2,7 @@
 import { mkdirSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { ClusterError, reasonOf } from "../core/errors.ts";
+import { keepTrimmingHeap } from "../core/threads/heap-trimmer.ts";
 import type { BackendName } from "../net/mesh/backends/backend.ts";
 import { createFirstApp } from "./api/first-app.ts";
 import { startApiProxy } from "./api/proxy/listener.ts";
@@ -163,6 +164,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   formation?.start(node.api, (path, init) => app.fetch(new Request(`http://shoal${path}`, init)));
   notifySystemd("READY=1");
   upgrade.start(node.notReadyReason);
+  keepTrimmingHeap();
   keepReleasingBinaryPages();
 
   let isStopping = false;

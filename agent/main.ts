@@ -2,7 +2,10 @@
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";
-import { acceptVersionEverywhere, addGlobalEndpointOptions } from "./client/cli/endpoint-options.ts";
+import {
+  acceptVersionEverywhere,
+  addGlobalEndpointOptions,
+} from "./client/cli/endpoint-options.ts";
 import { refuseHostCommandsOutsideLinux } from "./client/cli/host-commands.ts";
 import { exitOnOutputError } from "./client/cli/print.ts";
 import { withSlashes } from "./client/client-os.ts";

@@ -151,7 +151,11 @@ describe("tidy", () => {
   // core must be deterministic: the simulator runs it with a virtual clock, and all replicas must compute the same
   // state.
   const isShell = (path: string) => /\/(?:worker|worker-[^/]*|sqlite-[^/]*)\.ts$/.test(path);
-  const threads = ["core/threads/worker-server.ts", "core/threads/crash.ts"];
+  const threads = [
+    "core/threads/worker-server.ts",
+    "core/threads/crash.ts",
+    "core/threads/heap-trimmer.ts",
+  ];
   const pure = sources.filter(
     (path) => path.startsWith("core/") && !isShell(path) && !threads.includes(path),
   );

@@ -9,6 +9,7 @@
 import { type MessagePort, parentPort } from "node:worker_threads";
 import { assert } from "../assert.ts";
 import { type ErrorBody, toErrorBody } from "../errors.ts";
+import { keepTrimmingHeap } from "./heap-trimmer.ts";
 
 export type RequestEnvelope<I> = { id?: number; input: I; port?: MessagePort };
 export type ResponseEnvelope<A, O> =
@@ -37,6 +38,7 @@ export type WorkerHandler<I, A> = (
 export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<O> {
   const parent = parentPort;
   assert(parent !== null, "serveWorker() must run in a worker thread");
+  keepTrimmingHeap();
   const fail = (error: unknown) => {
     // An unhandled rejection would exit the thread with code 0, so rethrow it as a visible crash.
     setImmediate(() => {

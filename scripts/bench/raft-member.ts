@@ -20,6 +20,7 @@ import { decodeProposal } from "../../core/store/proposal.ts";
 import type { Proposal } from "../../core/store/action.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import type { ChangedTasks } from "../../core/threads/protocol.ts";
+import { keepTrimmingHeap } from "../../core/threads/heap-trimmer.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc } from "../../net/rpc/client.ts";
 import { createPool } from "../../net/rpc/pool.ts";
@@ -147,6 +148,7 @@ async function main(config: MemberConfig): Promise<void> {
       (error: unknown) => log.warn({ err: String(error) }, "Failed to read the Raft status"),
     );
   });
+  keepTrimmingHeap();
   process.send?.({ type: "started" });
   const isVoter = () => manager.status().members.some((m) => m.nodeId === nodeId && !m.isLearner);
   while (!isVoter()) {

@@ -25,6 +25,7 @@ test("an agent starts without loading manager-only and on-demand modules", async
   expect(loaded).toContain("agent/node/lifecycle/join.ts");
   const rare = [
     "agent/api/app.ts",
+    "agent/api/authz/write-policy.ts",
     "agent/api/routes/all.ts",
     "agent/api/routes/services.ts",
     "agent/doctor/doctor.ts",
@@ -36,6 +37,9 @@ test("an agent starts without loading manager-only and on-demand modules", async
     "agent/node/backup/backup.ts",
     "agent/node/lifecycle/init.ts",
     "agent/reconciler/docker.ts",
+    "agent/specs/request/spec-schema.ts",
+    "agent/upgrade/patch.ts",
+    "core/placement/filters.ts",
     "core/store/sqlite-store.ts",
     "@peculiar/asn1-x509",
     "acme-client",
@@ -44,6 +48,16 @@ test("an agent starts without loading manager-only and on-demand modules", async
     "yaml",
   ];
   expect(rare.filter((path) => loaded.has(path))).toEqual([]);
+});
+
+test("the entry point loads neither the client commands nor the agent", async () => {
+  const loaded = await loadedWith("agent/main.ts");
+  const later = ["agent/client/cli/commands.ts", "agent/agent.ts", "zod"];
+  expect(later.filter((path) => loaded.has(path))).toEqual([]);
+});
+
+test.each(["reconciler", "state", "mesh"])("the %s thread builds no RPC schemas", async (name) => {
+  expect(await loadedWith(`agent/${name}-worker.ts`)).not.toContain("net/rpc/schemas.ts");
 });
 
 test("the API's routes load no ingress or certificate code until it is used", async () => {

@@ -39,6 +39,34 @@ test("build() produces one binary whose worker threads start from any directory,
   );
 });
 
+test("a binary continues its suspended functions after discarding its code and releasing its pages", async () => {
+  const main = join(workDir, "release.ts");
+  const pages = join(import.meta.dir, "../../agent/host/binary-pages.ts");
+  writeFileSync(
+    main,
+    `import { releaseBinaryPages } from "${pages}";
+     async function* sums(total) {
+       for (const step of [1, 2, 3]) {
+         const before = total;
+         Bun.shrink();
+         await Bun.sleep(10);
+         releaseBinaryPages();
+         total += step;
+         yield before + "+" + step + "=" + total;
+       }
+     }
+     console.log((await Array.fromAsync(sums(10))).join(" "));
+     // Large enough for the bundle to have whole pages.
+     globalThis.padding = "${"x".repeat(1_000_000)}";
+     const smaps = await Bun.file("/proc/self/smaps").text();
+     const bundle = smaps.split(/^(?=\\w+-\\w+ )/m).find((entry) => entry.includes(process.execPath) && / dd /.test(entry));
+     console.log(/Anonymous: +(\\d+)/.exec(bundle)[1], "kB of the bundle modified");`,
+  );
+  const outfile = join(workDir, "release", "program");
+  await build({ outfile, entryPoints: [main] });
+  expect(await run([outfile])).toBe("10+1=11 11+2=13 13+3=16\n0 kB of the bundle modified");
+});
+
 test("all entry points are in the same folder as main.ts, where the binary looks for them", () => {
   expect(ENTRY_POINTS[0]).toBe("agent/main.ts");
   for (const path of ENTRY_POINTS) expect(path).toMatch(/^agent\/[a-z-]+\.ts$/);

@@ -8,11 +8,7 @@ import { takeTrailingArgument } from "./trailing-argument.ts";
 import type { KeeperFlags } from "../../socket/keeper.ts";
 import type { SpawnWorker } from "../../host/worker-client.ts";
 import { DEFAULT_DATA_DIR, DEFAULT_ENGINE, DEFAULT_SOCKET } from "../../host/default-paths.ts";
-import {
-  runLocally,
-  runWithClient,
-  withEndpoint,
-} from "./endpoint-options.ts";
+import { runLocally, runWithClient, withEndpoint } from "./endpoint-options.ts";
 import {
   addClusterBackupCommands,
   addVolumeBackupCommands,

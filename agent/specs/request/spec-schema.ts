@@ -8,7 +8,16 @@
 import { isIP } from "node:net";
 import { z } from "zod";
 import { WHOLE_TEXT } from "../../host/shape.ts";
-import { anyCase, count, flag, integer, logDriverSchema, text, textMap, texts } from "./field-schemas.ts";
+import {
+  anyCase,
+  count,
+  flag,
+  integer,
+  logDriverSchema,
+  text,
+  textMap,
+  texts,
+} from "./field-schemas.ts";
 import { isEmptyMap, omitEmpty } from "./go-values.ts";
 
 const record = z.looseObject({});
@@ -233,7 +242,6 @@ const placementSchema = struct({
   Platforms: z.array(struct({ Architecture: text, OS: text })).exactOptional(),
 });
 
-
 const pluginPrivileges = z
   .array(struct({ name: text, description: text, value: texts }))
   .exactOptional();
@@ -376,4 +384,3 @@ export const networkCreateSchema = z.object({
   Labels: textMap.default({}),
 });
 export type NetworkCreate = z.output<typeof networkCreateSchema>;
-

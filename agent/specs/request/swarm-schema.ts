@@ -5,7 +5,16 @@
  * Source: Docker Engine API v1.41; moby api/types/swarm.
  */
 import { z } from "zod";
-import { anyCase, count, flag, integer, logDriverSchema, text, textMap, texts } from "./field-schemas.ts";
+import {
+  anyCase,
+  count,
+  flag,
+  integer,
+  logDriverSchema,
+  text,
+  textMap,
+  texts,
+} from "./field-schemas.ts";
 
 const taskDefaultsSchema = z.object({ LogDriver: logDriverSchema.exactOptional() });
 

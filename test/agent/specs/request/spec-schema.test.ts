@@ -1,9 +1,7 @@
 import { expect, test } from "bun:test";
 import { parseBody } from "../../../../agent/specs/request/body.ts";
 import { initSchema, joinSchema } from "../../../../agent/specs/request/swarm-schema.ts";
-import {
-  serviceSpecSchema,
-} from "../../../../agent/specs/request/spec-schema.ts";
+import { serviceSpecSchema } from "../../../../agent/specs/request/spec-schema.ts";
 
 const parse = (spec: object) => parseBody(JSON.stringify(spec), serviceSpecSchema);
 const containerOf = (ContainerSpec: object) =>
