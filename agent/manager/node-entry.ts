@@ -9,6 +9,11 @@ import { allocateWithRetry } from "./choose-free.ts";
 import type { Manager } from "./manager.ts";
 
 const NODES_PER_PROPOSAL_MAX = 200;
+/**
+ * If more nodes are already waiting after a proposal, the next one waits this long for others. Each proposal makes the
+ * leader read all nodes several times.
+ */
+const BATCH_PAUSE_MS = 50;
 
 export type NewNode = Omit<Draft<"node">, "index" | "meshAddress">;
 type Waiter = { node: NewNode; resolve(): void; reject(error: unknown): void };
@@ -59,6 +64,7 @@ export function createNodeRegistrar(
       } catch (error) {
         for (const waiter of batch) waiter.reject(error);
       }
+      if (waiting.length > 0) await new Promise((resolve) => setTimeout(resolve, BATCH_PAUSE_MS));
     }
     isRunning = false;
   };

@@ -5,10 +5,15 @@ import type { NodeId } from "../../core/ids.ts";
 import { isIpv4 } from "../../core/ipv4.ts";
 import type { NodeDescription } from "../../core/objects/node.ts";
 import type { Random } from "../../core/random.ts";
-import { NOISE_TUNNEL_LEVEL, clusterLevel } from "../../core/store/levels.ts";
+import {
+  NOISE_TUNNEL_LEVEL,
+  SCALED_HEARTBEAT_LEVEL,
+  clusterLevel,
+} from "../../core/store/levels.ts";
 import type { StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcMethods, RpcNotes } from "../../net/rpc/methods.ts";
 import { noteToAll } from "../../net/rpc/relayed.ts";
+import { createHeartbeatBatch } from "../../net/rpc/heartbeat-batch.ts";
 import { sessionKeepaliveMs } from "../../net/rpc/keepalive.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { RpcHandlers } from "../../net/rpc/server.ts";
@@ -18,6 +23,8 @@ import type { Callers } from "./callers.ts";
 import type { Manager } from "./manager.ts";
 
 const REPORT_TIMEOUT_MS = 10_000;
+/** With fewer sessions, heartbeats rarely arrive close enough together to be passed to the state thread at once. */
+const BATCHED_SESSIONS_MIN = 64;
 
 type NodeSession = {
   nodeId: NodeId;
@@ -75,6 +82,7 @@ export function createNodeSessions(options: {
   /** Open sessions by ID. Bounded by the server's connection limit. */
   const sessions = new Map<string, NodeSession>();
   const sessionIdByNode = new Map<NodeId, string>();
+  const heartbeats = createHeartbeatBatch();
   const removeSession = (sessionId: string): NodeSession | undefined => {
     const session = sessions.get(sessionId);
     sessions.delete(sessionId);
@@ -103,8 +111,10 @@ export function createNodeSessions(options: {
     session.generation += 1;
     if (session.sentManagers !== undefined) {
       for (const { kind, body } of output.message.put) {
-        if (kind === "settings")
-          session.connection.setTick(sessionKeepaliveMs(body.heartbeatPeriodMs));
+        if (kind !== "settings") continue;
+        const isScaled =
+          body.isHeartbeatScaled === true && session.connection.level >= SCALED_HEARTBEAT_LEVEL;
+        session.connection.setTick(sessionKeepaliveMs(body.heartbeatPeriodMs, isScaled));
       }
     }
     const message = vault
@@ -178,7 +188,10 @@ export function createNodeSessions(options: {
       heartbeat: async ({ sessionId }, connection) => {
         const session = requireSession(sessionId, connection);
         const { nodeId, generation } = session;
-        manager.state.notify({ type: "heartbeat", nodeId, sessionId, nowMs: Date.now() });
+        const record = () =>
+          manager.state.notify({ type: "heartbeat", nodeId, sessionId, nowMs: Date.now() });
+        if (sessions.size < BATCHED_SESSIONS_MIN) record();
+        else heartbeats.add(record);
         const managers = namedManagers();
         if (session.sentManagers === undefined) return { ...managers, generation };
         const text = JSON.stringify(managers);

@@ -149,6 +149,8 @@ export type NodeSettings = {
    */
   issuerPublicKey?: string;
   heartbeatPeriodMs: number;
+  /** True if the cluster's size has lengthened the period. The session then needs no keepalives between heartbeats. */
+  isHeartbeatScaled?: true;
   dataPathPort: number;
   hostname: string;
   /** Present if the node's labels enable the removal of unused images. */

@@ -21,7 +21,6 @@ import {
 } from "../objects/balancing.ts";
 import { readImageCleanup } from "../objects/image-cleanup.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
-import { heartbeatPeriodOf } from "../objects/node-absence.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful, slotNameOf } from "../objects/stateful.ts";
@@ -39,6 +38,7 @@ import {
   type NodeSettings,
   type ServiceEntry,
 } from "./assignment.ts";
+import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
@@ -163,7 +163,8 @@ export function settingsItem(
       ...(cluster.caRotation?.isSigning
         ? { issuerPublicKey: cluster.caRotation.issuerPublicKey }
         : {}),
-      heartbeatPeriodMs: heartbeatPeriodOf(node, cluster.spec.Dispatcher.HeartbeatPeriod / 1e6),
+      heartbeatPeriodMs: heartbeatPeriodMs(view, node),
+      ...(isHeartbeatScaled(view) ? { isHeartbeatScaled: true as const } : {}),
       dataPathPort: cluster.dataPathPort,
       hostname: node.description?.Hostname ?? "",
       ...(typeof imageCleanup === "object" ? { imageCleanup } : {}),

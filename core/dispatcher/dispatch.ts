@@ -26,6 +26,7 @@ import {
   type SharedUpdate,
 } from "./assignment.ts";
 import { type AssignmentDiff, diffAssignments, managersOf, ownAssignments } from "./assignments.ts";
+import { heartbeatPeriodMs } from "./heartbeat-period.ts";
 import type { RecentChanges } from "./recent.ts";
 import {
   catchUp,
@@ -99,6 +100,7 @@ export type Dispatch = {
   nextStepMs: number;
   nextPeersMs: number;
   managers: NodeSettings["managers"];
+  heartbeatPeriodMs: number;
 };
 export type DispatchRound = {
   /**
@@ -124,6 +126,7 @@ export function createDispatch(view: ClusterView, recent: RecentChanges, nowMs: 
     nextStepMs: nowMs,
     nextPeersMs: nowMs,
     managers: managersOf(view),
+    heartbeatPeriodMs: heartbeatPeriodMs(view),
   };
 }
 
@@ -366,7 +369,10 @@ function touchedNodes(
 ): Set<NodeId> | "all" {
   const nodes = new Set<NodeId>();
   let hasManager = false;
-  let areAll = false;
+  // Joins and removals can change the heartbeat period.
+  const periodMs = heartbeatPeriodMs(view);
+  let areAll = periodMs !== dispatch.heartbeatPeriodMs;
+  dispatch.heartbeatPeriodMs = periodMs;
   for (const change of changes) {
     for (const nodeId of nodesWithStandbyPlans(view, change)) nodes.add(nodeId);
     switch (change.table) {

@@ -21,13 +21,14 @@ import { describeClockSkew } from "../objects/node-clock.ts";
 import { isSuccessor } from "../ca/last-certificate.ts";
 import type { NodeId } from "../ids.ts";
 import { nodeLevel } from "../store/levels.ts";
-import { HEARTBEAT_MISSED_MAX, HEARTBEAT_PERIOD_MS_MIN } from "../objects/cluster.ts";
+import { HEARTBEAT_MISSED_MAX } from "../objects/cluster.ts";
 import type { NodeDescription, NodeObject, PresentedCertificate } from "../objects/node.ts";
 import { isTaskDead, type Task } from "../objects/task.ts";
 import { heartbeatPeriodOf, heartbeatTimeoutMs } from "../objects/node-absence.ts";
 import type { StoreAction } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type ShutdownReason, detectMassDisconnect, statusOfAbsent } from "./absence.ts";
+import { heartbeatPeriodMs } from "./heartbeat-period.ts";
 import { SHUTDOWN_MESSAGES, shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
 /**
@@ -51,8 +52,6 @@ const MASS_DISCONNECT_EXPIRIES = 1.5;
  * Docker Engine first.
  */
 const TASK_REPORT_TIMEOUT_MS = 10_000;
-/** The heartbeat period if the cluster object does not set one. */
-const HEARTBEAT_PERIOD_MS_DEFAULT = 1_000;
 
 export type SessionInfo = {
   sessionId: string;
@@ -119,22 +118,6 @@ export function createSessions(): Sessions {
     silentMembers: new Set(),
     periodMs: undefined,
   };
-}
-
-/** Returns the cluster's heartbeat period or, if `node` is given, the period adjusted for that node's labels. */
-export function heartbeatPeriodMs(view: ClusterView, node?: NodeObject): number {
-  const period = view.cluster()?.spec.Dispatcher.HeartbeatPeriod;
-  const periodMs =
-    !period || period <= 0
-      ? HEARTBEAT_PERIOD_MS_DEFAULT
-      : Math.max(period / 1e6, HEARTBEAT_PERIOD_MS_MIN);
-  return node ? heartbeatPeriodOf(node, periodMs) : periodMs;
-}
-
-/** Returns how long after its last heartbeat a node counts as unreachable. Without `node`, returns the default. */
-function expiryMsOf(view: ClusterView, node?: NodeObject): number {
-  const periodMs = heartbeatPeriodMs(view);
-  return node ? heartbeatTimeoutMs(node, periodMs) : periodMs * HEARTBEAT_MISSED_MAX;
 }
 
 /**
@@ -265,8 +248,9 @@ export function expireSessions(
 ): EndedSession[] {
   const ended: EndedSession[] = [];
   const periodMs = heartbeatPeriodMs(view);
-  if (sessions.periodMs !== undefined && sessions.periodMs !== periodMs) {
-    // The heartbeat period has changed. Nodes have used the old period until now, so restart every node's timeout.
+  if (periodMs < (sessions.periodMs ?? 0)) {
+    // The heartbeat period has become shorter. Nodes have used the old period until now, so restart every node's
+    // timeout.
     for (const presence of sessions.nodes.values()) presence.sinceMs = nowMs;
   }
   sessions.periodMs = periodMs;
@@ -276,10 +260,10 @@ export function expireSessions(
     const node = view.node(nodeId);
     const { session } = presence;
     if (session) {
-      const ownMs = heartbeatPeriodMs(view, node);
+      const ownMs = node ? heartbeatPeriodOf(node, periodMs) : periodMs;
       if (ownMs !== (presence.periodMs ?? ownMs)) presence.sinceMs = nowMs;
       presence.periodMs = ownMs;
-      const expiryMs = expiryMsOf(view, node);
+      const expiryMs = node ? heartbeatTimeoutMs(node, periodMs) : 0;
       const isInOutage = node?.status.state === "unknown" && engineOutageOf(node) !== undefined;
       if (node?.status.state === "ready" || isInOutage) presence.wasReady = true;
       const reason = endReason(node, presence, nowMs - presence.sinceMs >= expiryMs);
@@ -333,9 +317,10 @@ export function planNodeStatus(
   view: ClusterView,
   nowMs: number,
 ): StoreAction[] {
-  const expiryMs = expiryMsOf(view);
+  const periodMs = heartbeatPeriodMs(view);
+  const expiryMs = periodMs * HEARTBEAT_MISSED_MAX;
   const limitMs = (node: NodeObject, hasMadeContact: boolean) => {
-    const ownMs = expiryMsOf(view, node);
+    const ownMs = heartbeatTimeoutMs(node, periodMs);
     if (hasMadeContact) return ownMs;
     if (sessions.silentMembers.has(node.id)) return ownMs - ELECTION_MS_MIN;
     return Math.max(GRACE_EXPIRIES * expiryMs, GRACE_MS_MIN, ownMs);

@@ -17,7 +17,7 @@ export function publishedChanges(all: readonly Change[]): {
   const byService = new Map<ServiceId, ChangedTasks>();
   for (const change of all) {
     if (change.table !== "task") {
-      changes.push(change);
+      changes.push(withoutData(change));
       continue;
     }
     const { index, kind, id, object } = change;
@@ -29,6 +29,13 @@ export function publishedChanges(all: readonly Change[]): {
     if (kind !== "remove" && isNotable(object)) changes.push(change);
   }
   return byService.size === 0 ? { changes } : { changes, tasks: [...byService.values()] };
+}
+
+/** Omits the content of a config or secret, which can be a megabyte. Only its name and labels appear in events. */
+function withoutData(change: Change): Change {
+  if (change.table !== "config" && change.table !== "secret") return change;
+  const { Data: _data, Sealed: _sealed, ...spec } = change.object.spec;
+  return { ...change, object: { ...change.object, spec } };
 }
 
 /**

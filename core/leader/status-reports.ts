@@ -192,5 +192,6 @@ function changesTask(view: ClusterView, action: TaskStatusAction): boolean {
   const task = view.task(action.id);
   if (!task || task.nodeId !== action.nodeId) return false;
   if (refuseStatus(task, action.status)) return false;
+  if (task.status.state !== action.status.state) return true;
   return JSON.stringify(mergeStatus(task.status, action.status)) !== JSON.stringify(task.status);
 }

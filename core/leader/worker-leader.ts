@@ -21,6 +21,7 @@ import {
   dispatchRound,
   dropReceiver,
 } from "../dispatcher/dispatch.ts";
+import { heartbeatPeriodMs } from "../dispatcher/heartbeat-period.ts";
 import type { RecentChanges } from "../dispatcher/recent.ts";
 import {
   closeSession,
@@ -29,7 +30,6 @@ import {
   expireSessions,
   extendTimeoutsAfterStall,
   hasSession,
-  heartbeatPeriodMs,
   openSession,
   planNodeStatus,
   recordHeartbeat,
@@ -87,6 +87,8 @@ const TICK_DELAY_MS_MAX = 500;
  */
 const CLOCK_JUMP_MS_MIN = 1_000;
 const DISPATCH_DEBOUNCE_MS = 5;
+/** A check of the nodes' status is delayed by one millisecond for this many nodes. */
+const NODES_PER_CHECK_DELAY_MS = 20;
 const NOTHING_CACHED: CachedAssignments = { mark: "", payloads: [] };
 
 export type LeaderDeps = {
@@ -212,7 +214,21 @@ export function startLeader(deps: LeaderDeps): Leader {
     // so run them now.
     if (Math.abs(jumpMs) > CLOCK_JUMP_MS_MIN) planning.planNow();
     endSessions(expireSessions(sessions, view, livenessMs()));
+    checkNodes();
+  };
+  const checkNodes = () => {
     if (planNodeStatus(sessions, view, livenessMs()).length > 0) planning.planNow();
+  };
+  let cancelCheck: (() => void) | undefined;
+  /**
+   * Checks the nodes' status after a session has changed. The check reads all nodes, so in a large cluster it waits
+   * for more sessions. Sessions that change no status, as after a leader change, do not run the control loops.
+   */
+  const checkNodesSoon = () => {
+    cancelCheck ??= after(Math.floor(sessions.nodes.size / NODES_PER_CHECK_DELAY_MS), () => {
+      cancelCheck = undefined;
+      checkNodes();
+    });
   };
   let cancelTick = after(PULSE_MS, tick);
   expireSessions(sessions, view, lastTickMs);
@@ -238,7 +254,7 @@ export function startLeader(deps: LeaderDeps): Leader {
         held: level < SHARED_UPDATES_LEVEL ? undefined : cached,
       });
       dispatching.schedule();
-      planning.planNow();
+      checkNodesSoon();
       return { heartbeatPeriodMs: heartbeatPeriodMs(view, view.node(nodeId)) };
     },
     closeSession: (sessionId) => {
@@ -275,7 +291,7 @@ export function startLeader(deps: LeaderDeps): Leader {
       await reports.add(report.nodeId, report.statuses);
       if (!report.hasToldAll || hasStopped) return;
       recordTasksReported(sessions, report.sessionId);
-      planning.planNow();
+      checkNodesSoon();
     },
     applied: (batch) => {
       if (hasStopped) return;
@@ -297,6 +313,7 @@ export function startLeader(deps: LeaderDeps): Leader {
     stop: () => {
       hasStopped = true;
       cancelTick();
+      cancelCheck?.();
       dispatching.stop();
       planning.stop();
       const reason = "leadership lost";

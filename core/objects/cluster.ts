@@ -110,6 +110,8 @@ export type Cluster = ObjectMeta & {
  * (dispatcher/absence.ts). With the default period of 1 s, a failure is detected in 4 s. Docker Swarm takes 3 × 5 s.
  */
 export const HEARTBEAT_MISSED_MAX = 4;
+/** The default heartbeat period. It is longer in very large clusters (dispatcher/heartbeat-period.ts). */
+export const HEARTBEAT_PERIOD_MS_DEFAULT = 1_000;
 /** The shortest allowed heartbeat period. */
 export const HEARTBEAT_PERIOD_MS_MIN = 100;
 /** The longest allowed heartbeat period. */
@@ -128,7 +130,7 @@ export function defaultClusterSpec(): ClusterSpec {
       ElectionTick: 10,
       HeartbeatTick: 1,
     },
-    Dispatcher: { HeartbeatPeriod: 1_000_000_000 },
+    Dispatcher: { HeartbeatPeriod: HEARTBEAT_PERIOD_MS_DEFAULT * 1e6 },
     CAConfig: { NodeCertExpiry: 7_776_000_000_000_000 },
     TaskDefaults: {},
     EncryptionConfig: { AutoLockManagers: false },

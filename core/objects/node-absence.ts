@@ -96,6 +96,7 @@ export function absenceProblem(labels: Labels): string | undefined {
 }
 
 function durationOf(labels: Labels, label: string): number | undefined {
-  const ms = parseGoDurationMs(labels[label] ?? "");
+  const text = labels[label];
+  const ms = text === undefined ? undefined : parseGoDurationMs(text);
   return ms !== undefined && ms <= ABSENCE_MS_MAX ? ms : undefined;
 }

@@ -56,6 +56,8 @@ export const REVOCATION_LEVEL = 3;
 export const INGRESS_LEVEL = 3;
 /** From this feature level on, the store has notification destinations and silences. */
 export const NOTIFICATIONS_LEVEL = 3;
+/** From this feature level on, a node expects no keepalives while the cluster's size lengthens the heartbeat period. */
+export const SCALED_HEARTBEAT_LEVEL = 3;
 /** The feature level that is assumed for a cluster or node with no recorded level. */
 export const FIRST_LEVEL = 1;
 

@@ -345,7 +345,7 @@ export type StateOutput =
       type: "applied";
       index: RaftIndex;
       outcomes: { proposalId: string; outcome: Outcome }[];
-      /** All changes, except the routine changes of tasks (leader/published-changes.ts). */
+      /** Omits routine changes of tasks, and the content of configs and secrets (leader/published-changes.ts). */
       changes: Change[];
       /** Lists every changed task. Absent if no task has changed. */
       tasks?: ChangedTasks[];

@@ -13,11 +13,12 @@ const MISSED_TICKS_MAX = 5;
 const QUIET_PERIOD_MS = 10_000;
 
 /**
- * Returns the keepalive interval for a node's connection to the leader. If the heartbeat period is long, the interval
- * is twice that period. An idle connection then carries only heartbeats and no keepalives.
+ * Returns the keepalive interval for a node's connection to the leader. If the heartbeat period is long, or was
+ * lengthened because of the cluster's size (`isScaled`), the interval is twice that period. An idle connection then
+ * carries only heartbeats and no keepalives.
  */
-export function sessionKeepaliveMs(heartbeatPeriodMs: number): number {
-  return heartbeatPeriodMs < QUIET_PERIOD_MS ? TICK_MS : 2 * heartbeatPeriodMs;
+export function sessionKeepaliveMs(heartbeatPeriodMs: number, isScaled = false): number {
+  return heartbeatPeriodMs < QUIET_PERIOD_MS && !isScaled ? TICK_MS : 2 * heartbeatPeriodMs;
 }
 
 export type Keepalive = {

@@ -12,7 +12,8 @@
 import { backOffMs } from "../../core/back-off.ts";
 import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
-import { nameOfNote } from "./codec.ts";
+import { decodeMessage, nameOfNote } from "./codec.ts";
+import { createHeartbeatBatch } from "./heartbeat-batch.ts";
 import { isBulkNote, type ManagerAddress, type RpcMethods } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
 
@@ -31,6 +32,8 @@ const RETRY_MS_MAX = 2_000;
  * The delay before closing a rejected node's connection, which gives the node time to read the error and disconnect.
  */
 const REFUSED_CLOSE_MS = 2_000;
+/** Longer messages are forwarded without being decoded. */
+const HEARTBEAT_BYTES_MAX = 96;
 const LEADER_LOST = "the leader has changed or is unreachable";
 
 type Open = RpcMethods["session-open"];
@@ -76,6 +79,7 @@ export function createRelay(options: {
   /** True if the leader rejected the relay because it runs an older version that does not support relaying. */
   let isRefused = false;
   let nextId = 1;
+  const heartbeats = createHeartbeatBatch();
   /** Callbacks that wake the nodes waiting for a leader. */
   const waiting = new Set<() => void>();
 
@@ -184,7 +188,13 @@ export function createRelay(options: {
         const name = nameOfNote(message);
         const isBulk = name === "part" || isBulkNote(name ?? "");
         const note = isBulk ? "relay-up-bulk" : "relay-up";
-        if (!leaderLink.connection.note(note, { id, message })) connection.close();
+        const send = () => {
+          if (!leaderLink.connection.note(note, { id, message })) connection.close();
+        };
+        if (isHeartbeat(message)) return heartbeats.add(send);
+        // Keep the order of the node's messages.
+        heartbeats.flush();
+        send();
       };
       const node: Node = { connection, send: connection.handOver(forwardToLeader) };
       leaderLink.nodes.set(id, node);
@@ -214,6 +224,11 @@ export function createRelay(options: {
       for (const resolve of waiting) resolve();
     },
   };
+}
+
+function isHeartbeat(payload: Uint8Array): boolean {
+  const message = payload.length <= HEARTBEAT_BYTES_MAX ? decodeMessage(payload) : undefined;
+  return message?.kind === "request" && message.method === "heartbeat";
 }
 
 /**

@@ -86,7 +86,7 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
       for (const { kind, body } of message.put) {
         if (kind !== "settings") continue;
         managers.learn(body.managers);
-        session?.heartbeats.every(body.heartbeatPeriodMs);
+        session?.heartbeats.every(body.heartbeatPeriodMs, body.isHeartbeatScaled);
       }
       // The acknowledgement is a one-way message. Losing it is harmless: the leader just waits until its timeout.
       deps.onAssignments(message, () => {

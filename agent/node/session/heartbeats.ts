@@ -24,11 +24,11 @@ const HEARTBEAT_TIMEOUT_MS_MAX = 10_000;
 const PROBE_TIMEOUT_MS = 5_000;
 
 export type Heartbeats = {
-  /** Sends a heartbeat every period, without waiting for earlier responses. */
-  every(periodMs: number): void;
+  /** Sends a heartbeat every period, without waiting for earlier responses. `isScaled`: see `NodeSettings`. */
+  every(periodMs: number, isScaled?: boolean): void;
   /**
    * Checks that the leader is reachable by sending an extra heartbeat now. Does nothing if regular heartbeats are
-   * frequent anyway.
+   * frequent anyway, or if the period was lengthened to relieve the leader.
    */
   probe(): void;
   stop(): void;
@@ -48,6 +48,9 @@ export function createHeartbeats(options: {
   const { connection, sessionId } = options;
   let timer: Timer | undefined;
   let periodMs = 0;
+  /** The interval of `timer`. It lags behind a longer `periodMs` until the next heartbeat. */
+  let timerMs = 0;
+  let isLargeCluster = false;
   let isProbing = false;
   let isStopped = false;
 
@@ -61,22 +64,32 @@ export function createHeartbeats(options: {
     }
   };
 
+  const restartTimer = () => {
+    clearInterval(timer);
+    timerMs = periodMs;
+    timer = setInterval(() => {
+      if (timerMs !== periodMs) restartTimer();
+      send(HEARTBEAT_TIMEOUT_MS_MAX).catch(crash);
+    }, periodMs);
+  };
+
   return {
-    every: (requestedMs) => {
+    every: (requestedMs, isScaled) => {
       const next = Math.min(
         Math.max(requestedMs, HEARTBEAT_PERIOD_MS_MIN),
         HEARTBEAT_PERIOD_MS_MAX,
       );
-      if (next === periodMs || isStopped) return;
+      if (isStopped) return;
+      isLargeCluster = isScaled === true;
+      if (options.isQuiet) connection.setTick(sessionKeepaliveMs(next, isScaled));
+      if (next === periodMs) return;
       periodMs = next;
-      if (options.isQuiet) connection.setTick(sessionKeepaliveMs(next));
-      clearInterval(timer);
-      timer = setInterval(() => {
-        send(HEARTBEAT_TIMEOUT_MS_MAX).catch(crash);
-      }, next);
+      // All nodes learn of a new period at once. Keep the time of the next heartbeat if the period has only grown with
+      // the cluster, so that their heartbeats stay spread out.
+      if (timer === undefined || !isScaled || next < timerMs) restartTimer();
     },
     probe: () => {
-      if (isStopped || isProbing || periodMs <= PROBE_TIMEOUT_MS) return;
+      if (isStopped || isProbing || isLargeCluster || periodMs <= PROBE_TIMEOUT_MS) return;
       isProbing = true;
       send(PROBE_TIMEOUT_MS)
         .finally(() => {

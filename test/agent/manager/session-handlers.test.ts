@@ -4,6 +4,7 @@ import { createLogger } from "../../../agent/host/logger.ts";
 import type { Callers } from "../../../agent/manager/callers.ts";
 import type { Manager } from "../../../agent/manager/manager.ts";
 import { createNodeSessions } from "../../../agent/manager/session-handlers.ts";
+import type { NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
 import { seededRandom } from "../../../core/random.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -67,7 +68,7 @@ async function open(
   const sessionId = answer?.sessionId ?? "";
   const beat = async () =>
     (await sessions.handlers.heartbeat?.({ sessionId }, connection))?.managers;
-  return { answer, beat, told, ticks, stored };
+  return { answer, beat, told, ticks, stored, sessions, connection };
 }
 
 test("a node that advertises its NAT address counts as port-forwarded", async () => {
@@ -105,4 +106,17 @@ test("an older node gets the manager list with every heartbeat, and keepalives e
   expect(answer).not.toHaveProperty("isQuiet");
   expect(ticks).toEqual([]);
   expect([await beat(), await beat()]).toEqual([[ONE], [ONE]]);
+});
+
+test.each([
+  [2, 1_000],
+  [3, 8_000],
+])("in a very large cluster, a node of level %d gets keepalives every %d ms", async (level, ms) => {
+  const { answer, ticks, sessions, connection } = await open(true, 4_000);
+  Object.assign(connection, { level });
+  const body = { heartbeatPeriodMs: 4_000, isHeartbeatScaled: true } as NodeSettings;
+  const put = [{ key: "settings/n1", kind: "settings" as const, body }];
+  const message = { type: "incremental" as const, generation: 2, put, removed: [] };
+  sessions.onStateOutput({ type: "assignments", sessionId: answer?.sessionId ?? "", message });
+  expect(ticks.at(-1)).toBe(ms);
 });

@@ -290,7 +290,7 @@ export const SWARM_OUTCOMES: Record<string, Outcome> = {
     ElectionTick: error(20, "ElectionTick"),
     HeartbeatTick: error(2, "HeartbeatTick"),
   }),
-  "Dispatcher.HeartbeatPeriod": read("core/dispatcher/sessions.ts"),
+  "Dispatcher.HeartbeatPeriod": read("core/dispatcher/heartbeat-period.ts"),
   ...below("CAConfig", {
     NodeCertExpiry: read("agent/sealing/certificate-signer.ts"),
     ...below("ExternalCAs", {

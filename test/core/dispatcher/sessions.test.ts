@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
+import { heartbeatPeriodMs } from "../../../core/dispatcher/heartbeat-period.ts";
 import {
   closeSession,
   createSessions,
   expireSessions,
   extendTimeoutsAfterStall,
   hasSession,
-  heartbeatPeriodMs,
   openSession,
   planNodeStatus,
   recordHeartbeat,

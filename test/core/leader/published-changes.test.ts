@@ -38,3 +38,13 @@ test.each<[string, Change]>([
 ])("a task that %s is published whole, even if it changes again in the batch", (_, change) => {
   expect(publishedChanges([change, { ...change, kind: "remove" }]).changes).toEqual([change]);
 });
+
+test("a config is published without its content", () => {
+  const spec = { Name: "site", Labels: { a: "b" } };
+  const change = { index: 1, kind: "create", table: "config", id: "c1" } as const;
+  const object = { id: "c1", ...META, spec: { ...spec, Data: "AAAA" } };
+  expect(publishedChanges([{ ...change, object }]).changes).toEqual([
+    { ...change, object: { ...object, spec } },
+  ]);
+  expect(object.spec.Data).toBe("AAAA");
+});
