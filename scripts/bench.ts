@@ -1,7 +1,7 @@
 /**
  * Runs a benchmark: `bun scripts/bench.ts NAME [--quick] [--rounds N] [--json]`. Speed and memory are measured here
  * rather than in tests. Each row is printed as soon as it is measured. With --json the rows go to standard error, and
- * standard output gets one object `{ bench, machine, rows }` at the end.
+ * standard output gets one object `{ bench, machine, notes, rows }` at the end.
  */
 import { cpus, totalmem } from "node:os";
 import { measureConsole } from "./bench/console.ts";
@@ -13,7 +13,7 @@ import { measureIngress } from "./bench/ingress.ts";
 import { measureOrchestrate } from "./bench/orchestrate.ts";
 import { measureMesh } from "./bench/mesh.ts";
 import { measureRaft } from "./bench/raft.ts";
-import { type BenchRow, formatRow, type Report } from "./bench/rows.ts";
+import { type BenchRow, formatRow, notes, type Report } from "./bench/rows.ts";
 import { measureScale } from "./bench/scale.ts";
 import { measureVolume } from "./bench/volume.ts";
 
@@ -60,4 +60,4 @@ const machine = {
   memoryGiB: Math.round(totalmem() / 2 ** 30),
   bun: Bun.version,
 };
-if (isJson) console.log(JSON.stringify({ bench: name, machine, rows }));
+if (isJson) console.log(JSON.stringify({ bench: name, machine, notes, rows }));

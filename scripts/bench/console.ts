@@ -12,9 +12,10 @@ import {
   type FakeCluster,
   startFakeCluster,
 } from "../../test/agent/client/console/fake-cluster.ts";
-import type { BenchRow } from "../bench.ts";
 import { fillLargeCluster, readFromDisk, startChanges } from "./console-cluster.ts";
 import type { ServerReport, ServerRequest } from "./console-server.ts";
+import { countOf, parseFlags } from "./flags.ts";
+import { type BenchRow, repeat, type Report } from "./rows.ts";
 
 /** The time allowed for a page to load its data and render. */
 const SETTLE_MS = 1_000;
@@ -29,11 +30,18 @@ type Scene = {
   askServer(request: ServerRequest): Promise<ServerReport>;
 };
 
-export async function measureConsole(flags: readonly string[]): Promise<BenchRow[]> {
-  const at = flags.indexOf("--seconds");
-  const seconds = at === -1 ? 60 : Number(flags[at + 1]);
-  if (!(seconds > 0))
-    throw new Error(`--seconds must be a positive number, not "${flags[at + 1]}"`);
+export async function measureConsole(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, { seconds: { type: "string" }, cold: { type: "boolean" } });
+  const seconds = countOf("seconds", values.seconds, values.quick ? 10 : 60);
+  await repeat({ rounds: countOf("rounds", values.rounds, 1), report }, (report) =>
+    measureOnce({ seconds, isCold: values.cold === true }, report),
+  );
+}
+
+async function measureOnce(
+  { seconds, isCold }: { seconds: number; isCold: boolean },
+  report: Report,
+): Promise<void> {
   await using cleanup = new AsyncDisposableStack();
   const cluster = startFakeCluster();
   cleanup.defer(() => cluster.stop());
@@ -60,16 +68,16 @@ export async function measureConsole(flags: readonly string[]): Promise<BenchRow
   await session.send("Performance.enable", { timeDomain: "threadTicks" });
   const scene = { page, session, askServer };
 
-  const rows = await measureFirstPage(scene, cluster, link, flags.includes("--cold"));
+  for (const each of await measureFirstPage(scene, cluster, link, isCold)) report(each);
   const pages = mainPages(cluster);
   for (const [name, address] of pages) {
     const beforeMs = await busyMs(session);
     await visit(page, address);
     await Bun.sleep(SETTLE_MS);
-    rows.push(row(name, "ms CPU", (await busyMs(session)) - beforeMs));
+    report(row(name, "ms CPU", (await busyMs(session)) - beforeMs));
   }
   cleanup.defer(startChanges(cluster, taskIds));
-  return [...rows, ...(await measureChanges(scene, [...pages.values()], seconds))];
+  for (const each of await measureChanges(scene, [...pages.values()], seconds)) report(each);
 }
 
 function row(name: string, unit: string, value: number): BenchRow {

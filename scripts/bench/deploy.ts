@@ -4,8 +4,6 @@
  */
 import { statfsSync } from "node:fs";
 import { join } from "node:path";
-import { parseArgs } from "node:util";
-import type { BenchRow } from "../bench.ts";
 import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";
@@ -14,8 +12,9 @@ import { startRegistry } from "../lab/registry.ts";
 import { importSampleBase, type SampleProject, writeSampleProject } from "../lab/sample-project.ts";
 import { startSshServer } from "../lab/ssh.ts";
 import { allowSwarm } from "../lab/stock-swarm.ts";
-import { median } from "./median.ts";
+import { choicesOf, countOf, parseFlags } from "./flags.ts";
 import { residentMiB } from "./raft-cluster.ts";
+import { type BenchRow, combine, costRow, inTurn, type Report } from "./rows.ts";
 import { inWorkDir, type OnEnd } from "./workplace.ts";
 
 const NODES = 3;
@@ -50,30 +49,16 @@ type Side = Cluster & {
 };
 
 /** Flags: `--case time|memory`, `--rounds N` (default 5), and `--image-mib N` (default 2048). */
-export async function measureDeploy(flags: readonly string[]): Promise<BenchRow[]> {
-  const { values } = parseArgs({
-    args: flags.filter((flag) => flag !== "--json"),
-    options: {
-      case: { type: "string" },
-      rounds: { type: "string", default: "5" },
-      "image-mib": { type: "string", default: "2048" },
-    },
-  });
-  if (!["time", "memory", undefined].includes(values.case))
-    throw new Error(`Invalid --case "${values.case}": use time or memory`);
-  for (const name of ["rounds", "image-mib"] as const) {
-    if (!/^[1-9]\d*$/.test(values[name]))
-      throw new Error(`Invalid --${name} "${values[name]}": use a positive integer`);
-  }
+export async function measureDeploy(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, { case: { type: "string" }, "image-mib": { type: "string" } });
+  const cases = choicesOf("case", values.case, ["time", "memory"]);
+  const rounds = countOf("rounds", values.rounds, values.quick ? 1 : 5);
+  const mib = countOf("image-mib", values["image-mib"], values.quick ? 64 : 2_048);
   // Each case gets new agents, so that the deployments cannot hide memory growth.
-  return [
-    ...(values.case === "memory"
-      ? []
-      : await inWorkDir((_dir, onEnd) => measureTime(Number(values.rounds), onEnd))),
-    ...(values.case === "time"
-      ? []
-      : await inWorkDir((_dir, onEnd) => measureMemory(Number(values["image-mib"]), onEnd))),
-  ];
+  if (cases.includes("time")) report(await inWorkDir((_dir, onEnd) => measureTime(rounds, onEnd)));
+  if (cases.includes("memory")) {
+    for (const row of await inWorkDir((_dir, onEnd) => measureMemory(mib, onEnd))) report(row);
+  }
 }
 
 async function startCluster(kind: "shoal" | "swarm", onEnd: OnEnd): Promise<Cluster> {
@@ -157,7 +142,7 @@ async function startSwarm(onEnd: OnEnd): Promise<Side> {
   };
 }
 
-async function measureTime(rounds: number, onEnd: OnEnd): Promise<BenchRow[]> {
+async function measureTime(rounds: number, onEnd: OnEnd): Promise<BenchRow> {
   const sides = [await startShoal(onEnd), await startSwarm(onEnd)].map((side) => ({
     side,
     times: [] as number[],
@@ -167,19 +152,12 @@ async function measureTime(rounds: number, onEnd: OnEnd): Promise<BenchRow[]> {
     await timeDeployment(side, "v0");
   }
   for (let round = 1; round <= rounds; round += 1) {
-    for (const { side, times } of round % 2 === 0 ? sides : sides.toReversed())
+    for (const { side, times } of inTurn(sides, round))
       times.push(await timeDeployment(side, `v${round}`));
   }
-  const [ours = 0, peer = 0] = sides.map(({ times }) => Math.round(median(times)));
-  return [
-    {
-      name: "one-line change, until all tasks serve",
-      unit: "ms",
-      ours,
-      peer,
-      ratio: Math.round((100 * peer) / ours) / 100,
-    },
-  ];
+  const [ours = [], peer = []] = sides.map(({ times }) => times);
+  const name = "one-line change, until all tasks serve";
+  return combine(ours.map((ms, round) => costRow(name, "ms", ms, peer[round])));
 }
 
 /** Returns the time from the start of the first command until every node has responded with the new version. */

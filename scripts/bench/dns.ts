@@ -8,12 +8,13 @@
  */
 import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import type { BenchRow } from "../bench.ts";
 import type { RunCommand } from "../../net/mesh/backends/backend.ts";
 import { setThreadNice } from "../../net/dns/priority.ts";
 import { bridgeName } from "../../net/mesh/plan/names.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
+import { countOf, countsOf, parseFlags } from "./flags.ts";
+import { type BenchRow, combine, costRow, inTurn, note, rateRow, type Report } from "./rows.ts";
 import { inNamespace, inWorkDir, type OnEnd } from "./workplace.ts";
 
 const SIZES = [100, 10_000];
@@ -271,89 +272,83 @@ async function isAnswered(question: Question): Promise<boolean> {
   return isHere === true;
 }
 
-async function measureSize(size: number, dir: string, onEnd: OnEnd): Promise<BenchRow[]> {
+async function measureSize(
+  { size, rounds }: { size: number; rounds: number },
+  dir: string,
+  onEnd: OnEnd,
+): Promise<BenchRow[]> {
   const services = servicesOf(size);
   mkdirSync(dir, { recursive: true });
   writeFileSync(join(dir, "mesh-table.json"), tableText(services));
   writeFileSync(join(dir, "hosts"), hostsText(services));
-  const hasPeer = Bun.which("dnsmasq") !== null;
-  if (!hasPeer) console.error("No peer: dnsmasq is missing (apt-get install dnsmasq-base)");
   const kinds = Object.entries(questionsOf(services));
   const figures = new Map<string, number[]>();
-  const note = (name: string, figure: number) => {
+  const record = (name: string, figure: number) => {
     figures.set(name, [...(figures.get(name) ?? []), figure]);
   };
   // Alternate between the servers, so that background load affects all of them equally.
-  for (let round = 0; round < ROUNDS; round += 1) {
-    for (const side of ["peer", "none", "names", "mesh"] as const) {
-      if (side === "peer" && !hasPeer) continue;
+  for (let round = 0; round < rounds; round += 1) {
+    for (const side of inTurn(["peer", "none", "names", "mesh"] as const, round)) {
+      if (side === "peer" && !hasPeer()) continue;
       const server = await (side === "peer" ? startPeer(dir, onEnd) : startOurs(dir, side));
       for (const [name, question] of kinds) {
         if (side === "peer" || side === "none")
-          note(`${side} ${name}`, (await load(question)).answersPerS);
-        note(`${side} ${name} p99`, (await load(question, PACE_PER_S)).p99Ms);
+          record(`${side} ${name}`, (await load(question)).answersPerS);
+        record(`${side} ${name} p99`, (await load(question, PACE_PER_S)).p99Ms);
       }
       await server.stop();
     }
   }
-  const of = (name: string) => median(figures.get(name));
+  const row = (name: string, unit: string, ours: string, peer = "") => {
+    const rowOf = unit === "ms" ? costRow : rateRow;
+    const rows = (figures.get(ours) ?? []).map((own, round) =>
+      rowOf(`${size} services, ${name}`, unit, own, figures.get(peer)?.[round]),
+    );
+    return combine(rows);
+  };
   return [
-    ...kinds.map(([name]) =>
-      row(`${size} services, ${name}`, "answers/s", of(`none ${name}`), of(`peer ${name}`)),
-    ),
-    ...kinds.map(([name]) =>
-      row(`${size} services, ${name}, p99`, "ms", of(`none ${name} p99`), of(`peer ${name} p99`)),
-    ),
+    ...kinds.map(([name]) => row(name, "answers/s", `none ${name}`, `peer ${name}`)),
+    ...kinds.map(([name]) => row(`${name}, p99`, "ms", `none ${name} p99`, `peer ${name} p99`)),
     ...kinds.flatMap(([name]) => [
-      row(`${size} services, ${name}, p99 while changing`, "ms", of(`names ${name} p99`)),
-      row(`${size} services, ${name}, p99 with the mesh`, "ms", of(`mesh ${name} p99`)),
+      row(`${name}, p99 while changing`, "ms", `names ${name} p99`),
+      row(`${name}, p99 with the mesh`, "ms", `mesh ${name} p99`),
     ]),
   ];
 }
 
-function median(figures: number[] | undefined): number | undefined {
-  return figures?.toSorted((a, b) => a - b)[figures.length >> 1];
-}
+const hasPeer = () => Bun.which("dnsmasq") !== null;
 
-/** Builds a result row. `ratio` is the factor by which shoal is better. */
-function row(name: string, unit: string, ours = Number.NaN, peer?: number): BenchRow {
-  if (peer === undefined || Number.isNaN(peer)) return { name, unit, ours };
-  const ratio = unit === "ms" ? peer / ours : ours / peer;
-  return { name, unit, ours, peer, ratio: Math.round(ratio * 100) / 100 };
-}
-
-/** Flags: `--sizes=100,10000`. `--inside` is internal: the benchmark re-runs itself with it in a network namespace. */
-export async function measureDns(flags: readonly string[]): Promise<BenchRow[]> {
-  const given = flags.find((flag) => flag.startsWith("--sizes="))?.slice("--sizes=".length);
-  const sizes = given === undefined ? SIZES : given.split(",").map(Number);
-  if (flags.includes("--inside")) {
+/** Flags: `--sizes 100,10000`. `--inside` is internal: the benchmark re-runs itself with it in a network namespace. */
+export async function measureDns(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, { sizes: { type: "string" }, inside: { type: "boolean" } });
+  const sizes = countsOf("sizes", values.sizes, SIZES);
+  const rounds = countOf("rounds", values.rounds, values.quick ? 1 : ROUNDS);
+  if (values.inside) {
     // Raise the client's priority, so that its own scheduling delay is not counted as latency.
     setThreadNice(-20);
     return inWorkDir(async (dir, onEnd) => {
-      const rows: BenchRow[] = [];
       for (const size of sizes) {
-        rows.push(...(await measureSize(size, join(dir, String(size)), onEnd)));
+        const rows = await measureSize({ size, rounds }, join(dir, String(size)), onEnd);
+        for (const row of rows) process.send?.(row);
       }
-      return rows;
     });
   }
+  if (!hasPeer()) note("dnsmasq is skipped: install Debian's dnsmasq-base");
   return inNamespace(async (path, run, onEnd) => {
     await makeNetwork(run);
     const script = join(import.meta.dir, "../bench.ts");
-    const inside = ["dns", "--inside", "--json", `--sizes=${sizes.join(",")}`];
+    const inside = ["dns", "--inside", ...flags];
     const child = Bun.spawn(["nsenter", `--net=${path}`, process.execPath, script, ...inside], {
       stdin: "ignore",
-      stdout: "pipe",
+      stdout: "ignore",
       stderr: "inherit",
+      ipc: (row: BenchRow) => report(row),
     });
     onEnd(() => {
       child.kill();
       return child.exited;
     });
-    const text = await new Response(child.stdout).text();
     if ((await child.exited) !== 0) throw new Error("The benchmark inside of the namespace failed");
-    // The child runs this same script.
-    return (JSON.parse(text) as { rows: BenchRow[] }).rows;
   });
 }
 

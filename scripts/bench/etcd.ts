@@ -1,11 +1,13 @@
 /**
  * Runs a three-member cluster of Debian's etcd on loopback, with mutual TLS for clients and peers and default timing.
  */
-import { mkdirSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { mkdirSync, readlinkSync, writeFileSync } from "node:fs";
+import { dirname, join } from "node:path";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
-import { run, waitFor } from "../lab/command.ts";
+import { buildArtifact } from "../../test/lab/apps/images.ts";
+import { CommandError, run, waitFor } from "../lab/command.ts";
 import { freePorts, residentMiB } from "./raft-cluster.ts";
+import { note } from "./rows.ts";
 
 export type EtcdMember = { name: string; addr: string; pid: number; isUp: boolean };
 export type EtcdCluster = {
@@ -23,7 +25,37 @@ export function isEtcdInstalled(): boolean {
   return Bun.which("etcd") !== null && Bun.which("etcdctl") !== null;
 }
 
+/** Returns the command that runs one of etcd's programs. */
+export type EtcdRelease = (program: "etcd" | "etcdctl") => string[];
+
+/**
+ * Returns Debian's newest etcd, which is downloaded once and cached under .tools, or else the installed one.
+ * @throws {Error} if neither is available.
+ */
+export async function findEtcd(): Promise<EtcdRelease> {
+  const release = await newestEtcd().catch((error: unknown): EtcdRelease => {
+    if (!(error instanceof CommandError)) throw error;
+    const problem = `Cannot download etcd from Debian sid (${error.message.split("\n").at(-1)})`;
+    if (!isEtcdInstalled()) {
+      throw new Error(`${problem}: install etcd-server and etcd-client, or add --no-peer`);
+    }
+    note(`${problem}: using the installed etcd`);
+    return (program) => [program];
+  });
+  const version = /Version: (\S+)/.exec(await run([...release("etcd"), "--version"]))?.[1];
+  note(`Peer: etcd ${version}`);
+  return release;
+}
+
+async function newestEtcd(): Promise<EtcdRelease> {
+  const { path } = await buildArtifact("etcd-sid");
+  // Programs from sid may need its C library.
+  const loader = join(path, readlinkSync(join(path, "loader")));
+  return (program) => [loader, "--library-path", dirname(loader), join(path, "usr/bin", program)];
+}
+
 export async function startEtcd(
+  release: EtcdRelease,
   dir: string,
   issue: (name: string) => Promise<TlsIdentity>,
 ): Promise<EtcdCluster> {
@@ -62,7 +94,7 @@ export async function startEtcd(
       [
         "setpriv", // Kills etcd when the benchmark exits, even abnormally.
         "--pdeathsig=KILL",
-        "etcd",
+        ...release("etcd"),
         `--name=${member.name}`,
         `--data-dir=${join(dir, member.name)}`,
         `--listen-client-urls=${urls?.clientUrl}`,
@@ -92,7 +124,7 @@ export async function startEtcd(
     const { cert, key, ca } = files("ctl");
     return run(
       [
-        "etcdctl",
+        ...release("etcdctl"),
         `--endpoints=${endpoints.map((m) => m.addr).join(",")}`,
         `--cacert=${ca}`,
         `--cert=${cert}`,

@@ -4,64 +4,51 @@
  */
 import { copyFileSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { parseArgs } from "node:util";
 import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
-import type { BenchRow } from "../bench.ts";
 import { buildCommit } from "../build-commit.ts";
 import { waitFor } from "../lab/command.ts";
 import { createLab, DEFAULT_BINARY, type Lab } from "../lab/lab.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../lab/proxy-image.ts";
 import { setServiceLabels } from "../lab/service-labels.ts";
+import { choicesOf, countOf, parseFlags } from "./flags.ts";
 import { makeCluster } from "./footprint.ts";
 import { HOST, type Proxy, startPeers } from "./ingress-peers.ts";
 import { median } from "./median.ts";
 import { processorMs } from "./raft-cluster.ts";
+import { type BenchRow, combine, costRow, inTurn, rateRow, type Report } from "./rows.ts";
 
 /** The last commit without ingress. */
 const BASE_COMMIT = "6ed0de0c";
-const CASES = ["throughput", "changes", "memory"];
 const ROUTE_COUNT = 1_000;
 const CHANGE_COUNT = 15;
 const RUN_SECONDS = 2;
 const IDLE_MS = 30_000;
+const QUICK_IDLE_MS = 5_000;
 const MEMORY_SAMPLES = 15;
 
 const words = (line: string) => line.split(" ");
 const round = (value: number, digits = 0) => Number(value.toFixed(digits));
 
 /** Flags: `--case NAME` runs one part, `--rounds N` sets the throughput rounds, and `--binary FILE` the memory peer. */
-export async function measureIngress(flags: readonly string[]): Promise<BenchRow[]> {
-  const { values } = parseArgs({
-    args: flags.filter((flag) => flag !== "--json"),
-    options: {
-      case: { type: "string" },
-      rounds: { type: "string", default: "9" },
-      binary: { type: "string" },
-    },
-  });
-  const rounds = Number(values.rounds);
-  if (!Number.isInteger(rounds) || rounds < 1) {
-    throw new Error(`Invalid --rounds "${values.rounds}": use a positive integer`);
-  }
-  if (values.case !== undefined && !CASES.includes(values.case)) {
-    throw new Error(`Unknown case "${values.case}": choose one of ${CASES.join(", ")}`);
-  }
-  const has = (name: string) => (values.case ?? name) === name;
-  const rows: BenchRow[] = [];
-  if (has("throughput") || has("changes")) {
+export async function measureIngress(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, { case: { type: "string" }, binary: { type: "string" } });
+  const rounds = countOf("rounds", values.rounds, values.quick ? 2 : 9);
+  const cases = choicesOf("case", values.case, ["throughput", "changes", "memory"]);
+  if (cases.includes("throughput") || cases.includes("changes")) {
     const lab = await createLab({ hosts: 1, agents: true });
     try {
       await startIngress(lab);
-      if (has("throughput")) rows.push(...(await measureThroughput(lab, rounds)));
-      if (has("changes")) rows.push(...(await measureChanges(lab)));
+      if (cases.includes("throughput")) await measureThroughput(lab, rounds, report);
+      if (cases.includes("changes")) for (const row of await measureChanges(lab)) report(row);
     } finally {
       await lab.down();
     }
   }
-  if (has("memory")) {
-    rows.push(...(await measureMemory(values.binary ?? (await buildCommit(BASE_COMMIT)))));
+  if (cases.includes("memory")) {
+    const peer = values.binary ?? (await buildCommit(BASE_COMMIT));
+    for (const row of await measureMemory(peer, values.quick ? QUICK_IDLE_MS : IDLE_MS))
+      report(row);
   }
-  return rows;
 }
 
 /** The tasks are HAProxy too, because it answers with the least CPU time. */
@@ -113,44 +100,31 @@ async function runLoad(lab: Lab, proxy: Proxy, isHttp2: boolean): Promise<Sample
   return { perSecond: count / RUN_SECONDS, cpuUs: (1_000 * (cpuMs() - beforeMs)) / count };
 }
 
-async function measureThroughput(lab: Lab, rounds: number): Promise<BenchRow[]> {
+async function measureThroughput(lab: Lab, rounds: number, report: Report): Promise<void> {
   const proxies = await startPeers(lab);
-  const rows: BenchRow[] = [];
   for (const isHttp2 of [false, true]) {
-    const samples = new Map(proxies.map((proxy) => [proxy, [] as Sample[]]));
+    const sides = proxies.map((proxy) => ({ proxy, samples: [] as Sample[] }));
     for (let index = 0; index < rounds; index++) {
-      const first = index % proxies.length;
-      for (const proxy of [...proxies.slice(first), ...proxies.slice(0, first)]) {
-        samples.get(proxy)?.push(await runLoad(lab, proxy, isHttp2));
+      for (const { proxy, samples } of inTurn(sides, index)) {
+        samples.push(await runLoad(lab, proxy, isHttp2));
       }
     }
-    const [ours, ...peers] = [...samples].map(([{ name }, own]) => ({
-      name,
-      perSecond: median(own.map(({ perSecond }) => perSecond)),
-      cpuUs: median(own.map(({ cpuUs }) => cpuUs)),
-    }));
+    const [ours, ...peers] = sides;
     if (!ours) throw new Error("No proxy was measured");
-    const protocol = isHttp2 ? "HTTP/2 with TLS" : "HTTP/1.1";
-    for (const peer of peers) {
-      rows.push(
-        {
-          name: `${protocol}, against ${peer.name}`,
-          unit: "requests/s",
-          ours: round(ours.perSecond),
-          peer: round(peer.perSecond),
-          ratio: round(ours.perSecond / peer.perSecond, 2),
-        },
-        {
-          name: "… CPU time of the proxy per request",
-          unit: "µs",
-          ours: round(ours.cpuUs, 1),
-          peer: round(peer.cpuUs, 1),
-          ratio: round(peer.cpuUs / ours.cpuUs, 2),
-        },
-      );
+    for (const { proxy, samples } of peers) {
+      const title = `${isHttp2 ? "HTTP/2 with TLS" : "HTTP/1.1"}, against ${proxy.name}`;
+      for (const [name, unit, field, rowOf] of [
+        [title, "requests/s", "perSecond", rateRow],
+        ["… CPU time of the proxy per request", "µs", "cpuUs", costRow],
+      ] as const) {
+        report(
+          combine(
+            ours.samples.map((own, at) => rowOf(name, unit, own[field], samples[at]?.[field])),
+          ),
+        );
+      }
     }
   }
-  return rows;
 }
 
 async function measureChanges(lab: Lab): Promise<BenchRow[]> {
@@ -178,7 +152,7 @@ async function measureChanges(lab: Lab): Promise<BenchRow[]> {
 }
 
 /** Runs both clusters at once, and takes the median over time, because garbage collection moves the figure. */
-async function measureMemory(peerBinary: string): Promise<BenchRow[]> {
+async function measureMemory(peerBinary: string, idleMs: number): Promise<BenchRow[]> {
   const lab = await createLab({ hosts: 4 });
   try {
     // The way in which a file entered the page cache changes its resident share by several megabytes.
@@ -192,7 +166,7 @@ async function measureMemory(peerBinary: string): Promise<BenchRow[]> {
         makeCluster({ binary, manager: lab.host(2 * index + 1), worker: lab.host(2 * index + 2) }),
       ),
     );
-    await Bun.sleep(IDLE_MS);
+    await Bun.sleep(idleMs);
     const statuses: string[][] = [];
     for (let sample = 0; sample < MEMORY_SAMPLES; sample++) {
       statuses.push(

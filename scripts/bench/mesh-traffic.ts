@@ -5,14 +5,12 @@
  * affects all paths equally.
  */
 import { join } from "node:path";
-import type { BenchRow } from "../bench.ts";
 import { bunMounts } from "../../test/lab/traffic/bun-container.ts";
 import { waitFor } from "../lab/command.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
+import { combine, costRow, inTurn, rateRow, type Report } from "./rows.ts";
 import type { TrafficLoad, TrafficResult } from "./traffic-client.ts";
 
-/** Many short rounds spread background load evenly over the paths. */
-const ROUNDS = 15;
 const USERS = 8;
 const DURATION_MS = 400;
 const REQUESTS_MAX = 100_000;
@@ -29,13 +27,11 @@ type Way = {
   enter(command: readonly string[]): string[];
 };
 
-/** Flags: `--rounds=N` (default 15). */
-export async function measureMeshTraffic(flags: readonly string[]): Promise<BenchRow[]> {
-  const given = flags.find((flag) => flag.startsWith("--rounds="))?.slice("--rounds=".length);
+export async function measureMeshTraffic(rounds: number, report: Report): Promise<void> {
   const lab = await createLab({ hosts: 2, agents: true });
   try {
     const ways = await prepare(lab);
-    return await compare(ways, Number(given ?? ROUNDS));
+    await compare(ways, rounds, report);
   } finally {
     await lab.down();
   }
@@ -142,21 +138,13 @@ async function prepare(lab: Lab): Promise<Way[]> {
   ];
 }
 
-async function compare(ways: Way[], rounds: number): Promise<BenchRow[]> {
-  const rows: BenchRow[] = [];
+async function compare(ways: Way[], rounds: number, report: Report): Promise<void> {
   for (const isKept of [true, false]) {
     const results = new Map<string, TrafficResult[]>(ways.map(({ name }) => [name, []]));
     for (let round = 0; round < rounds; round++) {
-      // Rotate the order, so that no path always goes first.
-      for (const place of ways.keys()) {
-        const way = ways[(place + round) % ways.length];
-        if (way) results.get(way.name)?.push(await measure(way, isKept));
-      }
+      for (const way of inTurn(ways, round))
+        results.get(way.name)?.push(await measure(way, isKept));
     }
-    const medianOf = (name: string, field: "perSecond" | "p99Ms") => {
-      const values = (results.get(name) ?? []).map((result) => result[field]);
-      return values.toSorted((a, b) => a - b)[values.length >> 1] ?? 0;
-    };
     const kind = isKept ? "keep-alive" : "connection per request";
     for (const [name, list] of results) {
       const errors = list.reduce((sum, result) => sum + result.errors, 0);
@@ -164,24 +152,18 @@ async function compare(ways: Way[], rounds: number): Promise<BenchRow[]> {
     }
     for (const { name, peer } of ways) {
       if (peer === undefined) continue;
-      for (const [field, unit] of [
-        ["perSecond", "req/s"],
-        ["p99Ms", "ms p99"],
+      const title = `${name}, ${kind} (peer: ${peer})`;
+      for (const [field, unit, rowOf] of [
+        ["perSecond", "req/s", rateRow],
+        ["p99Ms", "ms p99", costRow],
       ] as const) {
-        const digits = field === "p99Ms" ? 100 : 1;
-        const [ours, theirs] = [medianOf(name, field), medianOf(peer, field)];
-        rows.push({
-          name: `${name}, ${kind} (peer: ${peer})`,
-          unit,
-          ours: Math.round(ours * digits) / digits,
-          peer: Math.round(theirs * digits) / digits,
-          // The factor by which shoal is better, as in the other benchmarks.
-          ratio: Math.round((field === "p99Ms" ? theirs / ours : ours / theirs) * 100) / 100,
-        });
+        const rows = (results.get(name) ?? []).map((own, round) =>
+          rowOf(title, unit, own[field], results.get(peer)?.[round]?.[field]),
+        );
+        report(combine(rows));
       }
     }
   }
-  return rows;
 }
 
 async function measure(way: Way, isKept: boolean): Promise<TrafficResult> {

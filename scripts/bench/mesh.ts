@@ -8,7 +8,6 @@
  * routes after one task leaves or returns (change), and the same including the nftables update text (to nft).
  */
 import type { AssignmentItem } from "../../core/dispatcher/assignment.ts";
-import type { BenchRow } from "../bench.ts";
 import type { BackendName, RunCommand } from "../../net/mesh/backends/backend.ts";
 import { changedRouting, diffRouting } from "../../net/mesh/kernel/diff.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
@@ -22,17 +21,25 @@ import {
 import { chooseBackend, createBackend } from "../../net/mesh/backends/probe.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
+import { countOf, countsOf, parseFlags } from "./flags.ts";
+import { median } from "./median.ts";
 import { measureMeshTraffic } from "./mesh-traffic.ts";
+import { type BenchRow, costRow, note, repeat, type Report } from "./rows.ts";
 import { inNamespace } from "./workplace.ts";
 import { runInUml, umlObstacle } from "../uml.ts";
 
 const SIZES = [100, 1_000, 10_000];
+const QUICK_SIZES = [100, 1_000];
+/** Many short rounds spread background load evenly over the paths. */
+const TRAFFIC_ROUNDS = 15;
 const TASKS = 5;
 const CHANGES = 11;
 const COMMANDS_MAX = 1_000;
 const SERVICES_PER_NETWORK = 40;
 const UML_TIMEOUT_MS = 400_000;
 const BASE = parseIpv4("10.0.0.0") ?? 0;
+
+type Bench = { sizes: readonly number[]; report: Report };
 
 const META = { version: 1, createdAtMs: 0, updatedAtMs: 0 };
 const NODES = [1, 2, 3];
@@ -151,8 +158,8 @@ function turnTask(table: MeshTable, turn: number): void {
 }
 
 /** Measures the work that precedes every back-end: planning and comparing routes. */
-function measurePlan(sizes: number[]): BenchRow[] {
-  return sizes.flatMap((size) => {
+function measurePlan({ sizes, report }: Bench): void {
+  for (const size of sizes) {
     const table = benchTable(size);
     const memory = createPlanMemory();
     const coldMs = performance.now();
@@ -171,17 +178,10 @@ function measurePlan(sizes: number[]): BenchRow[] {
       wholeTimes.push(performance.now() - startMs);
       plan = next;
     }
-    return [
-      { name: `plan ${size} services cold`, unit: "ms", ours: Math.round(cold) },
-      { name: `plan ${size} services change`, unit: "ms", ours: median(times) },
-      { name: `plan ${size} services change to nft`, unit: "ms", ours: median(wholeTimes) },
-    ];
-  });
-}
-
-function median(times: number[]): number {
-  const middle = times.toSorted((a, b) => a - b)[times.length >> 1] ?? 0;
-  return Math.round(middle * 10) / 10;
+    report(costRow(`plan ${size} services cold`, "ms", cold));
+    report(costRow(`plan ${size} services change`, "ms", median(times)));
+    report(costRow(`plan ${size} services change to nft`, "ms", median(wholeTimes)));
+  }
 }
 
 /** Measures one back-end, which programs an empty namespace through `run`. */
@@ -190,9 +190,8 @@ async function measureBackend(
   name: BackendName,
   run: RunCommand,
   namespacePath: string,
-  sizes: number[],
-): Promise<BenchRow[]> {
-  const rows: BenchRow[] = [];
+  { sizes, report }: Bench,
+): Promise<void> {
   const make = () => createBackend(name, run, namespacePath);
   for (const size of sizes) {
     const backend = await chooseBackend(name, make, { hasBrNetfilter: true });
@@ -208,13 +207,10 @@ async function measureBackend(
     }
     const reading = await timed(() => backend.readConnections());
     await backend.wipe();
-    rows.push(
-      { name: `${label} ${size} services cold`, unit: "ms", ours: Math.round(cold) },
-      { name: `${label} ${size} services change`, unit: "ms", ours: median(times) },
-      { name: `${label} ${size} services counted`, unit: "ms", ours: Math.round(reading) },
-    );
+    report(costRow(`${label} ${size} services cold`, "ms", cold));
+    report(costRow(`${label} ${size} services change`, "ms", median(times)));
+    report(costRow(`${label} ${size} services counted`, "ms", reading));
   }
-  return rows;
 }
 
 async function timed(act: () => Promise<unknown>): Promise<number> {
@@ -230,16 +226,16 @@ const withIptables =
     run([tool.replace(/^iptables/, `iptables-${variant}`), ...rest], stdin);
 
 /** Measures only IPVS, on the current kernel. User-Mode Linux runs it through `bench.ts mesh --ipvs-only`. */
-const measureIpvs = (label: string, sizes: number[]) =>
+const measureIpvs = (label: string, bench: Bench) =>
   inNamespace((path, run) =>
-    measureBackend(label, "ipvs", withIptables("legacy", run), path, sizes),
+    measureBackend(label, "ipvs", withIptables("legacy", run), path, bench),
   );
 
-async function measureIpvsInUml(sizes: number[]): Promise<BenchRow[]> {
+async function measureIpvsInUml({ sizes, report }: Bench): Promise<void> {
   const obstacle = umlObstacle();
   if (obstacle !== undefined) {
-    console.error(`Skipping IPVS: this kernel lacks it, and User-Mode Linux ${obstacle}`);
-    return [];
+    note(`IPVS is skipped: this kernel lacks it, and User-Mode Linux ${obstacle}`);
+    return;
   }
   const uml = await runInUml({
     argv: [
@@ -253,27 +249,43 @@ async function measureIpvsInUml(sizes: number[]): Promise<BenchRow[]> {
   const text = uml.read("rows.json");
   uml.remove();
   if (uml.code !== 0 || text === undefined) {
-    console.error(`The IPVS benchmark failed: ${uml.output.slice(-2_000)}`);
-    return [];
+    note(`The IPVS benchmark failed: ${uml.output.slice(-2_000)}`);
+    return;
   }
   // The guest runs this same script.
-  return (JSON.parse(text) as { rows: BenchRow[] }).rows;
+  for (const row of (JSON.parse(text) as { rows: BenchRow[] }).rows) report(row);
 }
 
-export async function measureMesh(flags: readonly string[]): Promise<BenchRow[]> {
-  const given = flags.find((flag) => flag.startsWith("--sizes="))?.slice("--sizes=".length);
-  const sizes = given === undefined ? SIZES : given.split(",").map(Number);
-  if (flags.includes("--ipvs-only")) return measureIpvs("ipvs in User-Mode Linux", sizes);
-  if (flags.includes("--plan-only")) return measurePlan(sizes);
-  if (flags.includes("--traffic-only")) return measureMeshTraffic(flags);
-  const rows = await inNamespace(async (path, run) => {
+async function measureBackends(bench: Bench): Promise<void> {
+  measurePlan(bench);
+  await inNamespace(async (path, run) => {
     const [nft, legacy] = [withIptables("nft", run), withIptables("legacy", run)];
-    return [
-      ...(await measureBackend("nft", "nftables", run, path, sizes)),
-      ...(await measureBackend("iptables (nft)", "iptables", nft, path, sizes)),
-      ...(await measureBackend("iptables (legacy)", "iptables", legacy, path, sizes)),
-    ];
+    await measureBackend("nft", "nftables", run, path, bench);
+    await measureBackend("iptables (nft)", "iptables", nft, path, bench);
+    await measureBackend("iptables (legacy)", "iptables", legacy, path, bench);
   });
-  const ipvs = await measureIpvs("ipvs", sizes).catch(() => measureIpvsInUml(sizes));
-  return [...measurePlan(sizes), ...rows, ...ipvs, ...(await measureMeshTraffic(flags))];
+  await measureIpvs("ipvs", bench).catch(() => measureIpvsInUml(bench));
+}
+
+/** Flags: `--sizes 100,1000,10000`, and one of `--plan-only`, `--ipvs-only` and `--traffic-only`. */
+export async function measureMesh(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, {
+    sizes: { type: "string" },
+    "ipvs-only": { type: "boolean" },
+    "plan-only": { type: "boolean" },
+    "traffic-only": { type: "boolean" },
+  });
+  const sizes = countsOf("sizes", values.sizes, values.quick ? QUICK_SIZES : SIZES);
+  const repeated = (measure: (bench: Bench) => Promise<void> | void) =>
+    repeat({ rounds: countOf("rounds", values.rounds, 1), report }, async (report) =>
+      measure({ sizes, report }),
+    );
+  if (values["ipvs-only"])
+    return repeated((bench) => measureIpvs("ipvs in User-Mode Linux", bench));
+  if (values["plan-only"]) return repeated(measurePlan);
+  if (!values["traffic-only"]) await repeated(measureBackends);
+  await measureMeshTraffic(
+    countOf("rounds", values.rounds, values.quick ? 3 : TRAFFIC_ROUNDS),
+    report,
+  );
 }

@@ -1,289 +1,343 @@
 /**
- * Compares service operations with Docker Swarm, or with another shoal binary. Two single-host labs are measured
- * alternately in one run, with the same API calls, image and polling, and each round waits for the other lab to clean
- * up. The bare engine is measured through its own API, with one container start in flight per CPU.
+ * Compares service operations with Docker Swarm, Nomad and the bare Docker Engine, or with another shoal binary. Each
+ * side has its own lab host and engine, and the sides take turns. agent/manual/benchmarks.md describes the method.
+ *
+ * Flags: `--replicas N` (default 50), `--only TEXT` (selects comparisons by name), `--peers swarm,nomad,engine`, and
+ * `--binary FILE`, which replaces Swarm with that shoal binary.
  */
+import { existsSync } from "node:fs";
 import { cpus } from "node:os";
-import { parseArgs } from "node:util";
-import type { BenchRow } from "../bench.ts";
-import { waitFor } from "../lab/command.ts";
+import { run, waitFor } from "../lab/command.ts";
+import type { Host } from "../lab/host.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
-import { allowSwarm } from "../lab/stock-swarm.ts";
+import { cpuSecondsOf } from "../lab/processes.ts";
+import { choicesOf, countOf, parseFlags, UsageError } from "./flags.ts";
+import { timeHostFailures } from "./host-failure.ts";
 import { median } from "./median.ts";
+import { findNomad } from "./nomad.ts";
+import {
+  commandOf,
+  dockerClient,
+  filtersOf,
+  imageIdOf,
+  type Orchestrator,
+  type Service,
+  shoalOf,
+  type StartOrchestrator,
+  startSwarm,
+  UPDATE_PARALLELISM,
+} from "./orchestrators.ts";
 import { processorMs } from "./raft-cluster.ts";
+import { combine, costRow, inTurn, note, progress, type Report } from "./rows.ts";
+import { spread } from "./spread.ts";
+import { inWorkDir } from "./workplace.ts";
 
-const ROUNDS = 3;
 const SERVICES = 1_000;
 const LISTINGS = 20;
-const CREATES_UNDER_WAY = 8;
+const WARM_UP_REPLICAS = 2;
+/** The kernel destroys the network namespaces of removed containers in the background. */
+const SETTLE_MS = 1_000;
 const WAIT = { intervalMs: 20 } as const;
+const HOST_FAILURE = "host failure, until the replacement serves";
 
-type Side = {
-  call<T = unknown>(method: string, path: string, body?: unknown): Promise<T>;
-  /** Runs the docker CLI against this cluster and returns its duration in milliseconds. */
-  timeCli(...args: string[]): Promise<number>;
-  /** Returns the agent's CPU time in milliseconds, or 0 for Docker Swarm. */
-  usedMs(): number;
-};
-type ApiTask = {
-  Status: { State: string };
-  DesiredState: string;
-  Spec: { ContainerSpec: { Env?: string[] } };
-};
-type ApiService = { ID: string; Version: { Index: number }; UpdateStatus?: { State: string } };
+/** `suffix` ends the names of a peer's rows. Only shoal and the first peer have the Docker API and no suffix. */
+type System = { name: string; suffix: string; start: StartOrchestrator };
+type Place = { lab: Lab; host: Host };
+type Side = System & Place & { orchestrator: Orchestrator };
+/** `hostCpuMs` covers the orchestrator, the engine and the containers. It needs cgroup v2. */
+type Timing = { ms: number; hostCpuMs?: number | undefined; agentCpuMs?: number | undefined };
+type Contender = { name: string; rowName: string; measure(): Promise<Timing> };
+type Bench = { rounds: number; report: Report };
 
-/**
- * Flags: `--rounds N` (default 3); `--only TEXT` selects comparisons by name; `--binary OTHER` compares with that
- * binary instead of Docker Swarm and adds the agents' CPU time, which is more reliable on a shared machine.
- */
-export async function measureOrchestrate(flags: readonly string[]): Promise<BenchRow[]> {
-  const { values } = parseArgs({
-    args: flags.filter((flag) => flag !== "--json"),
-    options: {
-      rounds: { type: "string", default: String(ROUNDS) },
-      only: { type: "string", default: "" },
-      binary: { type: "string" },
-    },
+export async function measureOrchestrate(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, {
+    replicas: { type: "string" },
+    only: { type: "string", default: "" },
+    peers: { type: "string" },
+    binary: { type: "string" },
   });
-  const rounds = Number(values.rounds);
-  const labs: Lab[] = [];
-  try {
-    const [stockLab, ourLab] = [
-      await createLab({
-        hosts: 1,
-        ...(values.binary === undefined ? {} : { agents: true, binary: values.binary }),
-      }),
-      await createLab({ hosts: 1, agents: true }),
-    ];
-    labs.push(stockLab, ourLab);
-    const stock = await beginSwarm(stockLab, values.binary === undefined);
-    const ours = await beginSwarm(ourLab, false);
-    const bare = sideOf(ourLab.host(1).engineSocket());
-    const rows: BenchRow[] = [];
-    const compare = async (
-      name: string,
-      unit: string,
-      measure: (side: Side) => Promise<number>,
-    ) => {
-      if (!name.includes(values.only)) return;
-      const [mine, theirs]: [Taken, Taken] = [
-        { ms: [], usedMs: [] },
-        { ms: [], usedMs: [] },
-      ];
-      for (let round = 0; round < rounds; round++) {
-        for (const [side, taken] of [
-          [stock, theirs],
-          [ours, mine],
-        ] as const) {
-          const usedBefore = side.usedMs();
-          taken.ms.push(await measure(side));
-          taken.usedMs.push(side.usedMs() - usedBefore);
+  const { binary, only } = values;
+  const bench = { rounds: countOf("rounds", values.rounds, values.quick ? 1 : 3), report };
+  const replicas = countOf("replicas", values.replicas, values.quick ? 10 : 50);
+  const peers = choicesOf("peers", values.peers ?? (binary && "swarm,engine"), [
+    "swarm",
+    "nomad",
+    "engine",
+  ]);
+  if (binary !== undefined && !existsSync(binary)) throw new UsageError(`Cannot find "${binary}"`);
+  const all = { operations: operationsOf(replicas), listings: LISTINGS_BY_NAME };
+  const [operations, listings] = [named(all.operations, only), named(all.listings, only)];
+  const hasHostFailure = HOST_FAILURE.includes(only);
+  if (operations.length + listings.length === 0 && !hasHostFailure) {
+    const names = [...Object.keys({ ...all.operations, ...all.listings }), HOST_FAILURE];
+    throw new UsageError(`Invalid --only "${only}": use a part of "${names.join('", "')}"`);
+  }
+
+  const systems: System[] = [{ name: "shoal", suffix: "", start: shoalOf() }];
+  if (peers.includes("swarm")) {
+    systems.push({
+      name: binary ?? "Swarm",
+      suffix: "",
+      start: binary ? shoalOf(binary) : startSwarm,
+    });
+  }
+  const nomad = peers.includes("nomad") ? await findNomad() : undefined;
+  if (nomad) systems.push({ name: "Nomad", suffix: ", peer: Nomad", start: nomad });
+
+  if (operations.length + listings.length > 0) {
+    await inWorkDir(async (_dir, onEnd) => {
+      const lab = await createLab({ hosts: systems.length + (peers.includes("engine") ? 1 : 0) });
+      onEnd(() => lab.down());
+      const format = "{{.ServerVersion}}, storage driver {{.Driver}}";
+      note(`Docker Engine ${await lab.host(1).engine("info", "--format", format)}`);
+      const sides = await Promise.all(systems.map((each, at) => startSide(each, lab, at + 1)));
+      const bareHost = lab.hosts[systems.length];
+      for (const [name, operation] of operations) {
+        const contenders = contendersOf(name, sides, operation);
+        if (bareHost && name.startsWith("create")) {
+          contenders.push(await bareContender({ lab, host: bareHost }, replicas));
         }
+        await compare(bench, contenders);
       }
-      rows.push(row(name, unit, median(mine.ms), median(theirs.ms)));
-      if (values.binary === undefined) return;
-      const [used, usedThere] = [median(mine.usedMs), median(theirs.usedMs)];
-      rows.push(row("… CPU time of the agent", "ms", used, usedThere));
-    };
-    await compare("create 50 replicas to all running", "ms", (side) =>
-      withService(side, 50, (_, createMs) => Promise.resolve(createMs)),
-    );
-    await compare("scale 10 to 60", "ms", (side) =>
-      withService(side, 10, (name) => timed(() => scaleTo(side, name, 60))),
-    );
-    await compare("rolling update of 30, 5 at a time", "ms", (side) =>
-      withService(side, 30, (name) => timed(() => updateAll(side, name, 30))),
-    );
-    if (values.only !== "") return rows;
-    // The same number of containers with and without orchestration, on the same engine.
-    const starts: number[] = [];
-    const services: number[] = [];
-    for (let round = 0; round < rounds; round++) {
-      starts.push(await startBare(bare, 50));
-      services.push(await withService(ours, 50, (_, createMs) => Promise.resolve(createMs)));
+      if (listings.length === 0) return;
+      const dockerSides = sides.filter(({ suffix }) => suffix === "");
+      for (const side of dockerSides) await createMany(side);
+      for (const [name, list] of listings)
+        await compare(bench, contendersOf(name, dockerSides, list));
+    });
+  }
+  if (hasHostFailure) await compareHostFailures(bench, systems);
+}
+
+type Operation = (side: Side) => Promise<Timing>;
+
+function named(operations: Record<string, Operation>, text: string): [string, Operation][] {
+  return Object.entries(operations).filter(([name]) => name.includes(text));
+}
+
+function operationsOf(replicas: number): Record<string, Operation> {
+  const [few, updated] = [Math.ceil(replicas / 5), Math.ceil((replicas * 3) / 5)];
+  return {
+    [`create ${replicas} replicas to all running`]: (side) => withService(side, replicas),
+    [`scale ${few} to ${few + replicas}`]: (side) =>
+      withService(side, few, (service) => {
+        const scaled = { ...service, replicas: few + replicas };
+        return timeStarts(side, replicas, {
+          begin: () => side.orchestrator.update(scaled),
+          isDone: () => side.orchestrator.isRunning(scaled),
+        });
+      }),
+    [`rolling update of ${updated}, ${UPDATE_PARALLELISM} at a time`]: (side) =>
+      withService(side, updated, (service) => {
+        const { orchestrator } = side;
+        const next = { ...service, version: "2" };
+        return timeStarts(side, updated, {
+          begin: () => orchestrator.update(next),
+          isDone: async () => (await orchestrator.isUpdated(next)) && orchestrator.isRunning(next),
+        });
+      }),
+  };
+}
+
+const LISTINGS_BY_NAME: Record<string, Operation> = {
+  [`service ls of ${SERVICES}, API`]: (side) =>
+    repeated(() => dockerClient(socketOf(side))("GET", "/services?status=true")),
+  [`service ls of ${SERVICES}, CLI`]: (side) =>
+    repeated(() => run(["docker", "-H", `unix://${socketOf(side)}`, "service", "ls"])),
+  [`node ls with ${SERVICES} services, API`]: (side) =>
+    repeated(() => dockerClient(socketOf(side))("GET", "/nodes")),
+};
+
+function socketOf({ host }: Side): string {
+  return host.isAgentAlive() ? host.agentSocket() : host.engineSocket();
+}
+
+async function startSide(system: System, lab: Lab, index: number): Promise<Side> {
+  const host = lab.host(index);
+  const side = { ...system, lab, host, orchestrator: await system.start(lab, [host]) };
+  await withService(side, WARM_UP_REPLICAS);
+  return side;
+}
+
+function contendersOf(name: string, sides: readonly Side[], operation: Operation): Contender[] {
+  return sides.map((side) => ({
+    name: side.name,
+    rowName: name + side.suffix,
+    measure: () => operation(side),
+  }));
+}
+
+/** Measures the contenders in turn. The first is shoal. */
+async function compare(bench: Bench, contenders: readonly Contender[]): Promise<void> {
+  const results = contenders.map((contender) => ({ ...contender, timings: [] as Timing[] }));
+  for (let round = 0; round < bench.rounds; round++) {
+    for (const { name, rowName, measure, timings } of inTurn(results, round)) {
+      const timing = await measure();
+      progress(`round ${round + 1}, ${name}: ${rowName}: ${timing.ms.toFixed(1)} ms`);
+      timings.push(timing);
     }
-    rows.push(row("50 containers, peer: the bare engine", "ms", median(services), median(starts)));
-    for (const side of [stock, ours]) await createMany(side, SERVICES);
-    await compare(`service ls of ${SERVICES}, API`, "ms", (side) =>
-      repeated(() => timed(() => side.call("GET", "/services?status=true"))),
-    );
-    await compare(`service ls of ${SERVICES}, CLI`, "ms", (side) => side.timeCli("service", "ls"));
-    await compare(`node ls with ${SERVICES} services, API`, "ms", (side) =>
-      repeated(() => timed(() => side.call("GET", "/nodes"))),
-    );
-    return rows;
-  } finally {
-    for (const lab of labs) await lab.down();
+  }
+  reportTimings(bench, results);
+}
+
+async function compareHostFailures(bench: Bench, systems: readonly System[]): Promise<void> {
+  const rounds: number[][] = [];
+  for (let round = 0; round < bench.rounds; round++) {
+    const times = await timeHostFailures(systems.map(({ start }) => start));
+    const shown = systems.map(({ name }, at) => `${name} ${times[at]?.toFixed(0)} ms`);
+    progress(`round ${round + 1}: ${HOST_FAILURE}: ${shown.join(", ")}`);
+    rounds.push(times);
+  }
+  const results = systems.map(({ suffix }, at) => ({
+    rowName: HOST_FAILURE + suffix,
+    timings: rounds.map((times) => ({ ms: times[at] ?? Number.NaN })),
+  }));
+  reportTimings(bench, results);
+}
+
+/** Reports shoal's timings, which come first, against each peer's. */
+function reportTimings(
+  { report }: Bench,
+  [ours, ...peers]: readonly { rowName: string; timings: Timing[] }[],
+): void {
+  if (!ours) return;
+  for (const peer of peers.length > 0 ? peers : [undefined]) {
+    for (const [field, name] of [
+      ["ms", (peer ?? ours).rowName],
+      ["hostCpuMs", "… CPU time of the host"],
+      ["agentCpuMs", "… CPU time of the agent"],
+    ] as const) {
+      const rows = ours.timings.flatMap((timing, round) => {
+        const [own, other] = [timing[field], peer?.timings[round]?.[field]];
+        if (own === undefined || (peer && other === undefined)) return [];
+        return costRow(name, "ms", own, other);
+      });
+      if (rows.length > 0) report(combine(rows));
+    }
   }
 }
 
-/** The duration of each round, and the agent's CPU time in it. */
-type Taken = { ms: number[]; usedMs: number[] };
-
-async function beginSwarm(lab: Lab, isStock: boolean): Promise<Side> {
-  if (isStock) await allowSwarm(lab);
-  const host = lab.host(1);
-  const docker = isStock ? host.engine : host.docker;
-  await docker("swarm", "init", "--advertise-addr", host.address);
-  if (isStock) return sideOf(host.engineSocket());
-  return sideOf(host.agentSocket(), host.pid("agent"));
-}
-
-/** Builds a result row. `ratio` is the factor by which shoal is faster. */
-function row(name: string, unit: string, ours: number, peer: number): BenchRow {
-  const round = (value: number) => Math.round(value * 10) / 10;
-  return {
-    name,
-    unit,
-    ours: round(ours),
-    peer: round(peer),
-    ratio: Math.round((100 * peer) / ours) / 100,
-  };
-}
-
-function sideOf(socket: string, agentPid?: number): Side {
-  return {
-    usedMs: () => (agentPid === undefined ? 0 : processorMs(agentPid)),
-    call: async <T>(method: string, path: string, body?: unknown) => {
-      const response = await fetch(`http://docker/v1.41${path}`, {
-        unix: socket,
-        method,
-        ...(body === undefined
-          ? {}
-          : { body: JSON.stringify(body), headers: { "content-type": "application/json" } }),
-      });
-      const text = await response.text();
-      if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${text}`);
-      // The caller names the response type of the Docker API route.
-      return (text === "" ? undefined : JSON.parse(text)) as T;
-    },
-    timeCli: (...args) =>
-      timed(async () => {
-        const child = Bun.spawn(["docker", "-H", `unix://${socket}`, ...args], {
-          stdout: "ignore",
-        });
-        if ((await child.exited) !== 0) throw new Error(`docker ${args.join(" ")} failed`);
-      }),
-  };
-}
-
-const specOf = (name: string, replicas: number, version = "1") => ({
-  Name: name,
-  Mode: { Replicated: { Replicas: replicas } },
-  TaskTemplate: {
-    ContainerSpec: {
-      Image: "lab:latest",
-      Command: ["/bin/sh", "-c", "trap 'exit 0' TERM; sleep 3600 & wait"],
-      Env: [`VERSION=${version}`],
-    },
-  },
-  UpdateConfig: { Parallelism: 5, Delay: 0, Monitor: 5e8, Order: "stop-first" },
-});
-
-async function running(side: Side, name: string, version?: string): Promise<number> {
-  const filters = encodeURIComponent(
-    JSON.stringify({ service: [name], "desired-state": ["running"] }),
-  );
-  const tasks = await side.call<ApiTask[]>("GET", `/tasks?filters=${filters}`);
-  return tasks.filter(
-    ({ Status, Spec }) =>
-      Status.State === "running" &&
-      (version === undefined || Spec.ContainerSpec.Env?.includes(`VERSION=${version}`)),
-  ).length;
-}
-
-/**
- * Creates a service, calls `work` with the time until all its tasks ran, removes the service and returns the result.
- */
+/** Creates a service and removes it again. Returns the timing of `work`, or else of the creation. */
 async function withService(
   side: Side,
   replicas: number,
-  work: (name: string, createMs: number) => Promise<number>,
-): Promise<number> {
-  const name = `bench${crypto.randomUUID().slice(0, 8)}`;
-  const createMs = await timed(async () => {
-    await side.call("POST", "/services/create", specOf(name, replicas));
-    await waitFor("all running", async () => (await running(side, name)) === replicas, WAIT);
+  work?: (service: Service) => Promise<Timing>,
+): Promise<Timing> {
+  const { orchestrator } = side;
+  const service = { name: `bench${crypto.randomUUID().slice(0, 8)}`, replicas, version: "1" };
+  const created = await timeStarts(side, replicas, {
+    begin: () => orchestrator.create(service),
+    isDone: () => orchestrator.isRunning(service),
   });
-  const result = await work(name, createMs);
-  await side.call("DELETE", `/services/${name}`);
-  // Both sides' engines are idle before the next round begins.
+  if (work) await Bun.sleep(SETTLE_MS);
+  const timing = (await work?.(service)) ?? created;
+  await orchestrator.remove(service);
+  const engine = dockerClient(side.host.engineSocket());
   await waitFor(
     "the containers to be removed",
-    async () => {
-      const filters = encodeURIComponent(
-        JSON.stringify({ label: [`com.docker.swarm.service.name=${name}`] }),
-      );
-      return (
-        (await side.call<unknown[]>("GET", `/containers/json?all=1&filters=${filters}`)).length ===
-        0
-      );
-    },
-    WAIT,
+    async () => (await engine<unknown[]>("GET", "/containers/json?all=1&limit=1")).length === 0,
   );
-  return result;
+  await orchestrator.collectGarbage?.();
+  await Bun.sleep(SETTLE_MS);
+  return timing;
 }
 
-async function scaleTo(side: Side, name: string, replicas: number): Promise<void> {
-  const service = await side.call<ApiService>("GET", `/services/${name}`);
-  const path = `/services/${service.ID}/update?version=${service.Version.Index}`;
-  await side.call("POST", path, specOf(name, replicas));
-  await waitFor("all running", async () => (await running(side, name)) === replicas, WAIT);
-}
-
-async function updateAll(side: Side, name: string, replicas: number): Promise<void> {
-  const service = await side.call<ApiService>("GET", `/services/${name}`);
-  const path = `/services/${service.ID}/update?version=${service.Version.Index}`;
-  await side.call("POST", path, specOf(name, replicas, "2"));
-  await waitFor(
-    "the update to be complete",
-    async () => {
-      const { UpdateStatus } = await side.call<ApiService>("GET", `/services/${name}`);
-      if (UpdateStatus?.State !== "completed") return false;
-      return (await running(side, name, "2")) === replicas;
-    },
-    WAIT,
-  );
-}
-
-/** Creates and starts containers directly on the engine, one at a time per CPU. */
-async function startBare(engine: Side, count: number): Promise<number> {
-  const ids: string[] = [];
-  const startMs = await timed(async () => {
-    let left = count;
-    const worker = async () => {
-      while (left-- > 0) {
-        const { Image, Command, Env } = specOf("bare", 1).TaskTemplate.ContainerSpec;
-        const body = { Image, Entrypoint: Command, Env };
-        const { Id } = await engine.call<{ Id: string }>("POST", "/containers/create", body);
-        ids.push(Id);
-        await engine.call("POST", `/containers/${Id}/start`);
-      }
-    };
-    await Promise.all(Array.from({ length: cpus().length }, worker));
+/**
+ * Measures from `begin` until `isDone`. Polling costs each orchestrator a different amount of CPU time, so it begins
+ * only after the engine's events have shown `count` container starts.
+ */
+async function timeStarts(
+  { lab, host }: Place,
+  count: number,
+  { begin, isDone }: { begin(): Promise<unknown>; isDone(): Promise<boolean> },
+): Promise<Timing> {
+  const abort = new AbortController();
+  const filters = filtersOf({ type: ["container"], event: ["start"] });
+  const events = await fetch(`http://localhost/events?${filters}`, {
+    unix: host.engineSocket(),
+    signal: abort.signal,
   });
-  for (const id of ids) await engine.call("DELETE", `/containers/${id}?force=1`);
-  return startMs;
-}
-
-async function createMany(side: Side, count: number): Promise<void> {
-  let next = 0;
-  const worker = async () => {
-    for (let i = next++; i < count; i = next++) {
-      await side.call("POST", "/services/create", specOf(`many${i}`, 0));
-    }
+  let started = 0;
+  const counter = new WritableStream<Uint8Array>({
+    write: (chunk) => {
+      started += chunk.filter((byte) => byte === "\n".charCodeAt(0)).length;
+    },
+  });
+  // The stream ends with the abort below. If it breaks earlier, the wait times out.
+  events.body?.pipeTo(counter).catch(() => undefined);
+  const agentPid = host.pid("agent");
+  const read = () => ({
+    ms: performance.now(),
+    hostCpuS: cpuSecondsOf(`${lab.name}-lab/${host.name}`),
+    agentCpuMs: agentPid && processorMs(agentPid),
+  });
+  const before = read();
+  try {
+    await begin();
+    await waitFor(`${count} tasks to run`, () => started >= count && isDone(), WAIT);
+  } finally {
+    abort.abort();
+  }
+  const { ms, hostCpuS, agentCpuMs } = read();
+  return {
+    ms: ms - before.ms,
+    hostCpuMs: hostCpuS && (hostCpuS - (before.hostCpuS ?? 0)) * 1_000,
+    agentCpuMs: agentCpuMs && agentCpuMs - (before.agentCpuMs ?? 0),
   };
-  await Promise.all(Array.from({ length: CREATES_UNDER_WAY }, worker));
 }
 
-async function timed(work: () => Promise<unknown>): Promise<number> {
-  const startedMs = performance.now();
-  await work();
-  return performance.now() - startedMs;
+/** Finds the bare engine's best concurrency in separate runs, so that the result is not the luckiest of them. */
+async function bareContender(place: Place, count: number): Promise<Contender> {
+  await startBare(place, WARM_UP_REPLICAS, 1);
+  const candidates = new Set([1, 2, 4, 8].map((perCpu) => Math.min(count, perCpu * cpus().length)));
+  let best = { concurrency: 1, ms: Number.POSITIVE_INFINITY };
+  for (const concurrency of candidates) {
+    const { ms } = await startBare(place, count, concurrency);
+    progress(`the bare engine, ${concurrency} at a time: ${ms.toFixed(0)} ms`);
+    if (ms < best.ms) best = { concurrency, ms };
+  }
+  note(`The bare engine is fastest with ${best.concurrency} containers at a time`);
+  return {
+    name: "engine",
+    rowName: `${count} containers, peer: the bare engine`,
+    measure: () => startBare(place, count, best.concurrency),
+  };
 }
 
-async function repeated(measure: () => Promise<number>): Promise<number> {
+async function startBare(place: Place, count: number, concurrency: number): Promise<Timing> {
+  const engine = dockerClient(place.host.engineSocket());
+  const body = {
+    Image: await imageIdOf(place.host),
+    Entrypoint: commandOf({}),
+    Env: ["VERSION=1"],
+  };
+  const ids: string[] = [];
+  const timing = await timeStarts(place, count, {
+    begin: () =>
+      spread(concurrency, count, async () => {
+        const { Id } = await engine<{ Id: string }>("POST", "/containers/create", body);
+        ids.push(Id);
+        await engine("POST", `/containers/${Id}/start`);
+      }),
+    isDone: () => Promise.resolve(true),
+  });
+  await Promise.all(ids.map((id) => engine("DELETE", `/containers/${id}?force=1`)));
+  await Bun.sleep(SETTLE_MS);
+  return timing;
+}
+
+function createMany({ orchestrator }: Side): Promise<void> {
+  return spread(8, SERVICES, (n) =>
+    orchestrator.create({ name: `many${n}`, replicas: 0, version: "1" }),
+  );
+}
+
+async function repeated(work: () => Promise<unknown>): Promise<Timing> {
   const times: number[] = [];
-  for (let i = 0; i < LISTINGS; i++) times.push(await measure());
-  return median(times);
+  for (let i = 0; i < LISTINGS; i++) {
+    const startedMs = performance.now();
+    await work();
+    times.push(performance.now() - startedMs);
+  }
+  return { ms: median(times) };
 }

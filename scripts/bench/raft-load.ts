@@ -13,6 +13,7 @@ import { connectRpc } from "../../net/rpc/client.ts";
 import type { RpcConnection } from "../../net/rpc/peer.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectEtcd } from "./etcd-client.ts";
+import { spread } from "./spread.ts";
 
 export type LoadTarget = { kind: "shoal" | "etcd"; addr: string; tls: TlsIdentity };
 export type LoadJob =
@@ -129,14 +130,6 @@ async function prepare(target: LoadTarget): Promise<LoadResult> {
     tookMs: performance.now() - startedMs,
     errorCount: 0,
   });
-}
-
-async function spread(workers: number, count: number, run: (n: number) => Promise<void>) {
-  let next = 0;
-  const worker = async () => {
-    while (next < count) await run(next++);
-  };
-  await Promise.all(Array.from({ length: workers }, worker));
 }
 
 async function load(job: Extract<LoadJob, { type: "load" }>): Promise<LoadResult> {

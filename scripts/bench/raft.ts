@@ -1,18 +1,19 @@
 /**
- * Compares shoal's Raft with Debian's etcd. Each has three member processes on this machine, mutual TLS and an fsync
- * before every acknowledgement, and one load generator drives both (raft-load.ts defines a write). Both clusters run
- * throughout, rounds alternate between them, and each result is the median of the rounds.
+ * Compares shoal's Raft with Debian's newest etcd. Each has three member processes on this machine, mutual TLS and an
+ * fsync before every acknowledgement, and one load generator drives both (raft-load.ts defines a write). Both clusters
+ * run throughout, and they take turns going first. Every ratio is shoal's value divided by etcd's.
  *
  * Options: `--quick` (short rounds), `--rounds N`, `--duration MS` (per measurement), `--kills N`, `--writes N` (for
  * the memory measurement), `--only throughput,memory,failover`, `--workers 1,16,256`, `--operations write,read`,
  * `--no-peer`.
  */
 import { join } from "node:path";
-import type { BenchRow } from "../bench.ts";
-import { type EtcdCluster, isEtcdInstalled, startEtcd } from "./etcd.ts";
+import { type EtcdCluster, findEtcd, startEtcd } from "./etcd.ts";
+import { choicesOf, countOf, countsOf, parseFlags } from "./flags.ts";
 import { median } from "./median.ts";
 import { processorMs, type ShoalCluster, startShoal } from "./raft-cluster.ts";
 import type { LoadJob, LoadResult, LoadTarget } from "./raft-load.ts";
+import { combine, inTurn, progress, rateRow, type Report, rounded } from "./rows.ts";
 import { inWorkDir } from "./workplace.ts";
 
 type Settings = {
@@ -24,7 +25,7 @@ type Settings = {
   writes: number;
   hasCheckPerf: boolean;
   phases: Set<string>;
-  workers: number[];
+  workers: readonly number[];
   operations: ("write" | "read")[];
   hasPeer: boolean;
 };
@@ -38,70 +39,63 @@ type Bench = {
   etcd: EtcdCluster | undefined;
   load: Load;
   tls: LoadTarget["tls"];
+  report: Report;
 };
 
 const ATTEMPT_MS = 300;
+const WARM_UP_WORKERS = 64;
 /** Time for garbage collection and checkpoints before memory is read. */
 const SETTLE_MS = 1_000;
 const MEMORY_PARTS = 10;
 
-/** @throws when etcd is not installed and `--no-peer` is not given. */
-export async function measureRaft(flags: readonly string[]): Promise<BenchRow[]> {
+/** @throws when etcd is unavailable and `--no-peer` is not given. */
+export async function measureRaft(flags: readonly string[], report: Report): Promise<void> {
   const settings = settingsOf(flags);
-  if (settings.hasPeer && !isEtcdInstalled()) {
-    throw new Error(
-      "etcd is not installed: apt-get install --no-install-recommends etcd-server etcd-client, or give --no-peer",
-    );
-  }
+  const release = settings.hasPeer ? await findEtcd() : undefined;
   return inWorkDir(async (dir, onEnd) => {
     const shoal = await startShoal(join(dir, "shoal"));
     onEnd(() => shoal.stop());
     const load = await startLoad();
     onEnd(() => load.stop());
     let etcd: EtcdCluster | undefined;
-    if (settings.hasPeer) {
-      const started = await startEtcd(join(dir, "etcd"), (name) => shoal.issue(name));
+    if (release) {
+      const started = await startEtcd(release, join(dir, "etcd"), (name) => shoal.issue(name));
       onEnd(() => started.stop());
       etcd = started;
     }
-    const bench: Bench = { settings, shoal, etcd, load, tls: await shoal.issue("load") };
+    const bench: Bench = { settings, shoal, etcd, load, tls: await shoal.issue("load"), report };
     await load.run({ type: "prepare", target: await shoalLeader(bench) });
     if (etcd) await load.run({ type: "prepare", target: await etcdLeader(bench, etcd) });
-    const rows: BenchRow[] = [];
-    if (settings.phases.has("throughput")) rows.push(...(await measureThroughput(bench)));
-    if (settings.phases.has("memory")) rows.push(...(await measureMemory(bench)));
-    if (settings.phases.has("failover")) rows.push(...(await measureFailover(bench)));
-    return rows;
+    if (settings.phases.has("throughput")) await measureThroughput(bench);
+    if (settings.phases.has("memory")) await measureMemory(bench);
+    if (settings.phases.has("failover")) await measureFailover(bench);
   });
 }
 
 function settingsOf(flags: readonly string[]): Settings {
-  const isQuick = flags.includes("--quick");
-  const valueOf = (name: string) => {
-    const at = flags.indexOf(name);
-    return at === -1 ? undefined : flags[at + 1];
-  };
-  const numberOf = (name: string, fallback: number) => {
-    const given = valueOf(name);
-    if (given === undefined) return fallback;
-    if (!/^\d+$/.test(given)) throw new Error(`${name} takes a number, not "${given}"`);
-    return Number(given);
-  };
-  const kills = numberOf("--kills", isQuick ? 3 : 50);
-  const phases = new Set((valueOf("--only") ?? "throughput,memory,failover").split(","));
-  const operations = (valueOf("--operations") ?? "write,read").split(",");
+  const values = parseFlags(flags, {
+    duration: { type: "string" },
+    kills: { type: "string" },
+    writes: { type: "string" },
+    only: { type: "string" },
+    workers: { type: "string" },
+    operations: { type: "string" },
+    "no-peer": { type: "boolean" },
+  });
+  const isQuick = values.quick === true;
+  const kills = countOf("kills", values.kills, isQuick ? 3 : 50);
   return {
-    rounds: numberOf("--rounds", isQuick ? 2 : 5),
+    rounds: countOf("rounds", values.rounds, isQuick ? 2 : 5),
     warmupMs: isQuick ? 200 : 500,
-    durationMs: numberOf("--duration", isQuick ? 700 : 3_000),
+    durationMs: countOf("duration", values.duration, isQuick ? 700 : 3_000),
     kills,
     etcdKills: Math.min(kills, isQuick ? 1 : 15),
-    writes: numberOf("--writes", isQuick ? 3_000 : 100_000),
+    writes: countOf("writes", values.writes, isQuick ? 3_000 : 100_000),
     hasCheckPerf: !isQuick,
-    phases,
-    workers: (valueOf("--workers") ?? "1,16,256").split(",").map(Number),
-    operations: (["write", "read"] as const).filter((operation) => operations.includes(operation)),
-    hasPeer: !flags.includes("--no-peer"),
+    phases: new Set(choicesOf("only", values.only, ["throughput", "memory", "failover"])),
+    workers: countsOf("workers", values.workers, [1, 16, 256]),
+    operations: choicesOf("operations", values.operations, ["write", "read"]),
+    hasPeer: !values["no-peer"],
   };
 }
 
@@ -155,80 +149,61 @@ async function startLoad(): Promise<Load> {
 
 // ---- throughput and latency ---------------------------------------------------------------------
 
-async function measureThroughput(bench: Bench): Promise<BenchRow[]> {
-  const { settings, etcd } = bench;
-  const results = new Map<string, (LoadResult & { processorUs: number })[]>();
-  const measure = async (kind: "shoal" | "etcd", operation: "write" | "read", workers: number) => {
-    const target =
-      kind === "etcd" && etcd ? await etcdLeader(bench, etcd) : await shoalLeader(bench);
-    const { warmupMs, durationMs } = settings;
-    const job = { type: "load", target, operation, workers, warmupMs, durationMs } as const;
-    const members = (kind === "etcd" ? etcd?.members : bench.shoal.members) ?? [];
-    const usedMs = () => members.reduce((sum, member) => sum + processorMs(member.pid), 0);
-    const usedBeforeMs = usedMs();
-    const loaded = await bench.load.run(job);
-    const processorUs = ((usedMs() - usedBeforeMs) * 1000) / loaded.totalCount;
-    const result = { ...loaded, processorUs };
-    const key = `${kind} ${operation} ${workers}`;
-    progress(
-      `${key}: ${round(result.perSecond)}/s, p50 ${round(result.p50Ms)} ms, p99 ${round(result.p99Ms)} ms, cpu ${round(processorUs)} µs, errors ${result.errorCount}`,
-    );
-    results.set(key, [...(results.get(key) ?? []), result]);
-  };
-  for (let i = 0; i < settings.rounds; i++) {
-    for (const operation of settings.operations) {
-      for (const workers of settings.workers) {
-        await measure("shoal", operation, workers);
-        if (etcd) await measure("etcd", operation, workers);
-      }
-    }
-  }
-  const medianOf = (key: string, field: "perSecond" | "p99Ms" | "p50Ms" | "processorUs") => {
-    const found = results.get(key);
-    return found && median(found.map((result) => result[field]));
-  };
-  const rows: BenchRow[] = [];
-  const noun = { write: "writer", read: "reader" };
-  const counted = (operation: "write" | "read", workers: number) =>
-    `${workers} ${noun[operation]}${workers === 1 ? "" : "s"}`;
+type Case = { operation: "write" | "read"; workers: number };
+type Sample = LoadResult & { processorUs: number };
+
+async function measureThroughput(bench: Bench): Promise<void> {
+  const { settings, etcd, report } = bench;
+  const kinds = etcd ? (["shoal", "etcd"] as const) : (["shoal"] as const);
+  let busiestWrites: number | undefined;
   for (const operation of settings.operations) {
-    const name = operation === "write" ? "writes" : "linearizable reads";
+    // One unrecorded run each, because a long-running server has compiled its code and grown its heap and files.
+    for (const kind of kinds) await sample(bench, kind, { operation, workers: WARM_UP_WORKERS });
     for (const workers of settings.workers) {
-      rows.push(
-        row(`${name} ${counted(operation, workers)}`, `${operation}s/s`, {
-          ours: medianOf(`shoal ${operation} ${workers}`, "perSecond"),
-          peer: medianOf(`etcd ${operation} ${workers}`, "perSecond"),
-        }),
-      );
-    }
-    for (const [title, field, unit] of [
-      ["p50", "p50Ms", "ms"],
-      ["p99", "p99Ms", "ms"],
-      ["members' CPU time per", "processorUs", "µs"],
-    ] as const) {
-      for (const workers of settings.workers) {
-        rows.push(
-          row(`${title} ${operation} ${counted(operation, workers)}`, unit, {
-            ours: medianOf(`shoal ${operation} ${workers}`, field),
-            peer: medianOf(`etcd ${operation} ${workers}`, field),
-          }),
+      const samples = { shoal: [] as Sample[], etcd: [] as Sample[] };
+      for (let round = 0; round < settings.rounds; round++) {
+        for (const kind of inTurn(kinds, round)) {
+          samples[kind].push(await sample(bench, kind, { operation, workers }));
+        }
+      }
+      const clients = `${workers} ${operation === "write" ? "writer" : "reader"}${workers === 1 ? "" : "s"}`;
+      for (const [title, field, unit] of [
+        [operation === "write" ? "writes" : "linearizable reads", "perSecond", `${operation}s/s`],
+        [`p50 ${operation}`, "p50Ms", "ms"],
+        [`p99 ${operation}`, "p99Ms", "ms"],
+        [`members' CPU time per ${operation}`, "processorUs", "µs"],
+      ] as const) {
+        const rows = samples.shoal.map((own, round) =>
+          rateRow(`${title} ${clients}`, unit, own[field], samples.etcd[round]?.[field]),
         );
+        report(combine(rows));
+      }
+      if (operation === "write" && workers === 256) {
+        busiestWrites = median(samples.shoal.map(({ perSecond }) => perSecond));
       }
     }
   }
-  if (etcd && settings.hasCheckPerf) {
-    progress("etcdctl check perf, one minute");
-    const perSecond = await etcd.checkPerf();
-    if (perSecond === undefined) progress("etcdctl check perf gave no figure");
-    else
-      rows.push(
-        row("writes 256 writers : etcdctl check perf, 500 clients", "writes/s", {
-          ours: medianOf("shoal write 256", "perSecond"),
-          peer: perSecond,
-        }),
-      );
-  }
-  return rows;
+  if (!etcd || !settings.hasCheckPerf || busiestWrites === undefined) return;
+  progress("etcdctl check perf, one minute");
+  const perSecond = await etcd.checkPerf();
+  const name = "writes 256 writers : etcdctl check perf, 500 clients";
+  if (perSecond === undefined) progress("etcdctl check perf gave no figure");
+  else report(rateRow(name, "writes/s", busiestWrites, perSecond));
+}
+
+async function sample(bench: Bench, kind: "shoal" | "etcd", each: Case): Promise<Sample> {
+  const etcd = kind === "etcd" ? bench.etcd : undefined;
+  const target = etcd ? await etcdLeader(bench, etcd) : await shoalLeader(bench);
+  const { warmupMs, durationMs } = bench.settings;
+  const pids = (etcd ?? bench.shoal).members.map(({ pid }) => pid);
+  const usedMs = () => pids.reduce((sum, pid) => sum + processorMs(pid), 0);
+  const usedBeforeMs = usedMs();
+  const result = await bench.load.run({ type: "load", target, ...each, warmupMs, durationMs });
+  const processorUs = ((usedMs() - usedBeforeMs) * 1000) / result.totalCount;
+  progress(
+    `${kind} ${each.operation} ${each.workers}: ${rounded(result.perSecond)}/s, p50 ${rounded(result.p50Ms)} ms, p99 ${rounded(result.p99Ms)} ms, cpu ${rounded(processorUs)} µs, errors ${result.errorCount}`,
+  );
+  return { ...result, processorUs };
 }
 
 // ---- memory -------------------------------------------------------------------------------------
@@ -237,7 +212,7 @@ async function measureThroughput(bench: Bench): Promise<BenchRow[]> {
  * Samples the leader's memory after each tenth of the writes. Growth is the median of the last three samples minus that
  * of samples two to four, when code and caches are warm. Medians smooth the sawtooth of the in-memory log.
  */
-async function measureMemory(bench: Bench): Promise<BenchRow[]> {
+async function measureMemory(bench: Bench): Promise<void> {
   const { shoal, settings } = bench;
   const parts: number[] = [];
   for (let part = 0; part < MEMORY_PARTS; part++) {
@@ -248,35 +223,27 @@ async function measureMemory(bench: Bench): Promise<BenchRow[]> {
     await Bun.sleep(SETTLE_MS);
     const leader = await shoal.leader();
     const rss = shoal.residentMiB(leader);
-    progress(`leader ${leader.nodeId} after ${(part + 1) * count} writes: ${round(rss)} MiB`);
+    progress(`leader ${leader.nodeId} after ${(part + 1) * count} writes: ${rounded(rss)} MiB`);
     parts.push(rss);
   }
   const before = median(parts.slice(1, 4));
   const after = median(parts.slice(-3));
-  return [
-    row(`memory growth over ${settings.writes} writes`, "MiB", { ours: after - before }),
-    row("leader's memory after them", "MiB", { ours: after }),
-  ];
+  bench.report(rateRow(`memory growth over ${settings.writes} writes`, "MiB", after - before));
+  bench.report(rateRow("leader's memory after them", "MiB", after));
 }
 
 // ---- failover -----------------------------------------------------------------------------------
 
-async function measureFailover(bench: Bench): Promise<BenchRow[]> {
+async function measureFailover(bench: Bench): Promise<void> {
   const { shoal, etcd, settings } = bench;
   const ours = await killLeaders(bench, "shoal", shoal, settings.kills);
   const peers = etcd ? await killLeaders(bench, "etcd", etcd, settings.etcdKills) : [];
   const at = (list: number[], part: number) =>
     list.length === 0 ? undefined : list.sort((a, b) => a - b)[Math.ceil(list.length * part) - 1];
-  return [
-    row(`failover median, ${settings.kills} kills`, "ms", {
-      ours: at(ours, 0.5),
-      peer: at(peers, 0.5),
-    }),
-    row(`failover p99, ${settings.kills} kills`, "ms", {
-      ours: at(ours, 0.99),
-      peer: at(peers, 0.99),
-    }),
-  ];
+  for (const [title, part] of Object.entries({ median: 0.5, p99: 0.99 })) {
+    const name = `failover ${title}, ${settings.kills} kills`;
+    bench.report(rateRow(name, "ms", at(ours, part) ?? Number.NaN, at(peers, part)));
+  }
 }
 
 type Member = { addr: string; isUp: boolean };
@@ -308,33 +275,9 @@ async function killLeaders<M extends Member>(
     const result = await load.run(job);
     const tookMs = performance.now() - startedMs;
     timesMs.push(tookMs);
-    progress(`${kind} kill ${i + 1}: ${round(tookMs)} ms, ${result.errorCount} retries`);
+    progress(`${kind} kill ${i + 1}: ${rounded(tookMs)} ms, ${result.errorCount} retries`);
     await killed;
     await cluster.start(leader);
   }
   return timesMs;
-}
-
-// ---- rows ---------------------------------------------------------------------------------------
-
-function row(
-  name: string,
-  unit: string,
-  { ours = Number.NaN, peer }: { ours?: number | undefined; peer?: number | undefined },
-): BenchRow {
-  return {
-    name,
-    unit,
-    ours: round(ours),
-    ...(peer === undefined ? {} : { peer: round(peer), ratio: round(ours / peer) }),
-  };
-}
-
-/** Rounds to three significant digits, or to an integer from 100 up. */
-function round(value: number): number {
-  return Math.abs(value) >= 100 ? Math.round(value) : Number(value.toPrecision(3));
-}
-
-function progress(text: string): void {
-  console.error(`  ${text}`);
 }

@@ -111,6 +111,14 @@ export function formatRow({ name, unit, ours, peer, ratio, ranges }: BenchRow): 
   return `${line}   (${ranges.rounds} rounds: ${spans.join(", ")})`;
 }
 
+/** The conditions of this run, such as a peer's version or the reason why a peer was skipped. */
+export const notes: string[] = [];
+
+export function note(text: string): void {
+  notes.push(text);
+  console.error(text);
+}
+
 export function progress(text: string): void {
   console.error(`  ${text}`);
 }

@@ -3,14 +3,13 @@
  * the downtime and the agents' memory. agent/manual/benchmarks.md describes the method.
  */
 import { readFileSync, statfsSync } from "node:fs";
-import { parseArgs } from "node:util";
-import type { BenchRow } from "../bench.ts";
 import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";
 import { createLab, type Lab } from "../lab/lab.ts";
 import { startSshServer } from "../lab/ssh.ts";
-import { median } from "./median.ts";
+import { choicesOf, countOf, parseFlags } from "./flags.ts";
+import { type BenchRow, combine, rateRow, type Report } from "./rows.ts";
 import { inWorkDir } from "./workplace.ts";
 
 const FILE_MIB = 16;
@@ -34,27 +33,23 @@ const CASES: Record<string, Case> = {
   large: { title: "10 GiB", mib: 10_240, smallFiles: 0, rounds: 1 },
   files: { title: "200,000 files", mib: 64, smallFiles: 200_000, rounds: 1 },
 };
+const QUICK_CASES: Record<string, Case> = {
+  base: { title: "128 MiB", mib: 128, smallFiles: 0, rounds: 1 },
+  large: { title: "512 MiB", mib: 512, smallFiles: 0, rounds: 1 },
+  files: { title: "10,000 files", mib: 64, smallFiles: 10_000, rounds: 1 },
+};
 
 /** Flags: `--case base|large|files`, `--rounds N`, and `--from-leader`, which makes the leader the source. */
-export async function measureVolume(flags: readonly string[]): Promise<BenchRow[]> {
-  const { values } = parseArgs({
-    args: flags.filter((flag) => flag !== "--json"),
-    options: {
-      case: { type: "string" },
-      rounds: { type: "string" },
-      "from-leader": { type: "boolean" },
-    },
+export async function measureVolume(flags: readonly string[], report: Report): Promise<void> {
+  const values = parseFlags(flags, {
+    case: { type: "string" },
+    "from-leader": { type: "boolean" },
   });
-  const cases = Object.keys(CASES).filter((name) => name === (values.case ?? name));
-  if (cases.length === 0) {
-    throw new Error(`Invalid --case "${values.case}": use ${Object.keys(CASES).join(", ")}`);
-  }
-  if (!/^[1-9]\d*$/.test(values.rounds ?? "1")) {
-    throw new Error(`Invalid --rounds "${values.rounds}": use a positive integer`);
-  }
-  const rows: BenchRow[] = [];
+  const cases = choicesOf("case", values.case, Object.keys(CASES))
+    .flatMap((name) => (values.quick ? QUICK_CASES : CASES)[name] ?? [])
+    .map((each) => ({ ...each, rounds: countOf("rounds", values.rounds, each.rounds) }));
   // Each case gets new agents, so that an earlier case cannot hide memory growth.
-  for (const each of cases.flatMap((name) => CASES[name] ?? [])) {
+  for (const each of cases) {
     await inWorkDir(async (dir, onEnd) => {
       const lab = await createLab({ hosts: 3, agents: true });
       onEnd(() => lab.down());
@@ -62,11 +57,9 @@ export async function measureVolume(flags: readonly string[]): Promise<BenchRow[
       await formCluster(lab);
       const { ssh, stop } = await startSshServer(dir, { client: source, server: target });
       onEnd(async () => stop());
-      const rounds = Number(values.rounds ?? each.rounds);
-      rows.push(...(await measureCase({ lab, source, target, ssh }, { ...each, rounds })));
+      for (const row of await measureCase({ lab, source, target, ssh }, each)) report(row);
     });
   }
-  return rows;
 }
 
 async function formCluster(lab: Lab): Promise<void> {
@@ -98,11 +91,10 @@ async function measureCase(bench: Bench, each: Case): Promise<BenchRow[]> {
     ours.push(moved);
     growthMiB = Math.max(growthMiB, moved.growthMiB);
   }
-  const compare = (name: string, field: keyof Timing): BenchRow => {
-    const [own, peer] = [median(ours.map((t) => t[field])), median(peers.map((t) => t[field]))];
-    const ratio = Math.round((100 * own) / peer) / 100;
-    return { name: `${title}: ${name}`, unit: "ms", ours: own, peer, ratio };
-  };
+  const compare = (name: string, field: keyof Timing) =>
+    combine(
+      ours.map((own, at) => rateRow(`${title}: ${name}`, "ms", own[field], peers[at]?.[field])),
+    );
   return [
     compare("total", "totalMs"),
     compare("downtime", "downtimeMs"),

@@ -5,7 +5,7 @@ import { waitFor } from "./command.ts";
 import type { Lab } from "./lab.ts";
 
 /** Turns live-restore off by a configuration reload. The lab enables it, but Swarm mode is incompatible with it. */
-export async function allowSwarm(lab: Lab): Promise<void> {
+export async function allowSwarm(lab: Pick<Lab, "dir" | "hosts">): Promise<void> {
   for (const host of lab.hosts) {
     const path = join(lab.dir, host.name, "daemon.json");
     const config: Record<string, unknown> = JSON.parse(readFileSync(path, "utf8"));

@@ -15,7 +15,15 @@ export type Artifact = { path: string; obstacle?: string };
 
 /** @throws {CommandError} when the build fails for another reason than conda-forge being unavailable. */
 export async function buildArtifact(
-  name: "debian" | "haproxy" | "haproxy-sid" | "traefik" | "compose" | "rclone",
+  name:
+    | "debian"
+    | "haproxy"
+    | "haproxy-sid"
+    | "traefik"
+    | "compose"
+    | "rclone"
+    | "nomad"
+    | "etcd-sid",
 ): Promise<Artifact> {
   const path = join(CACHE_DIR, name);
   const command = [SCRIPT, name, path, process.execPath];
