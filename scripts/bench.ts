@@ -17,9 +17,7 @@ import { type BenchRow, formatRow, notes, type Report } from "./bench/rows.ts";
 import { measureScale } from "./bench/scale.ts";
 import { measureVolume } from "./bench/volume.ts";
 
-export type { BenchRow };
-
-type Bench = (flags: readonly string[], report: Report) => Promise<BenchRow[] | void>;
+type Bench = (flags: readonly string[], report: Report) => Promise<void>;
 
 const BENCHES = new Map<string, Bench>([
   ["console", measureConsole],
@@ -48,7 +46,7 @@ try {
     const known = [...BENCHES.keys()].join(", ");
     throw new UsageError(`Unknown benchmark "${name}": choose one of ${known}`);
   }
-  for (const row of (await bench(flags, report)) ?? []) report(row);
+  await bench(flags, report);
 } catch (error) {
   if (!(error instanceof UsageError)) throw error;
   console.error(error.message);

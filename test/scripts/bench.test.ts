@@ -3,24 +3,35 @@ import { mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { isEtcdInstalled } from "../../scripts/bench/etcd.ts";
-import { LONG_HANG_MS, run } from "../../scripts/lab/command.ts";
+import type { BenchRow } from "../../scripts/bench/rows.ts";
+import { LATEST_RELEASED_COMMIT } from "../../scripts/build-commit.ts";
+import { LONG_HANG_MS, run, tryRun } from "../../scripts/lab/command.ts";
 import { fullTest } from "../fixtures/full.ts";
+
+const SCRIPT = join(import.meta.dir, "../../scripts/bench.ts");
 
 async function bench(name: string, ...flags: string[]) {
   // Use a private temporary directory, so that files of a concurrent run are not mistaken for leftovers.
   const tempDir = mkdtempSync(join(tmpdir(), "shoal-bench-test-"));
-  const script = join(import.meta.dir, "../../scripts/bench.ts");
-  const shown = await run([process.execPath, script, name, "--json", ...flags], {
+  const shown = await run([process.execPath, SCRIPT, name, "--json", ...flags], {
     timeoutMs: LONG_HANG_MS,
     env: { TMPDIR: tempDir },
   });
   expect(readdirSync(tempDir)).toEqual([]);
   rmSync(tempDir, { recursive: true });
-  const { rows } = JSON.parse(shown) as {
-    rows: { name: string; unit: string; ours: number; peer?: number; ratio?: number }[];
-  };
-  return rows;
+  return (JSON.parse(shown) as { rows: BenchRow[] }).rows;
 }
+
+test("every benchmark rejects an unknown flag before it starts anything", async () => {
+  const listed = await tryRun([process.execPath, SCRIPT]);
+  const names = listed.stderr.trim().split("choose one of ")[1]?.split(", ") ?? [];
+  expect(names).toContain("scale");
+  for (const name of names) {
+    const { code, stderr } = await tryRun([process.execPath, SCRIPT, name, "--quik"]);
+    expect({ name, code }).toEqual({ name, code: 2 });
+    expect(stderr).toContain("This benchmark accepts --json, --quick, --rounds");
+  }
+});
 
 const SHORT = ["--quick", "--rounds", "1", "--duration", "500", "--workers", "1,16"];
 
@@ -45,6 +56,14 @@ fullTest(
     expect(found("tasks that run after it")).toBe(24);
   },
 );
+
+fullTest("the scale benchmark measures the latest release in the same run", async () => {
+  const sizes = ["--hosts", "8", "--tasks", "24", "--rollout-only"];
+  const rows = await bench("scale", ...sizes, "--against", LATEST_RELEASED_COMMIT);
+  const rollout = rows.find(({ name }) => name === "24 tasks run");
+  expect(rollout?.ratio).toBeCloseTo((rollout?.peer ?? 0) / (rollout?.ours ?? 0), 1);
+  expect(rows.map(({ name }) => name)).not.toContain("tasks that run after it");
+});
 
 // Install Debian's etcd-server and etcd-client to test the comparison with etcd.
 test.skipIf(!isEtcdInstalled())(
