@@ -8,12 +8,14 @@
 import { createHash, createPublicKey, type KeyObject, sign, verify } from "node:crypto";
 import { isIP } from "node:net";
 import { CertificationRequest, CertificationRequestInfo } from "@peculiar/asn1-csr";
-import { AsnConvert, OctetString } from "@peculiar/asn1-schema";
+import { AsnConvert, BitString, OctetString } from "@peculiar/asn1-schema";
 import * as asn from "@peculiar/asn1-x509";
 import type { UnixMs } from "../../core/ids.ts";
 
 /** Source: RFC 5758 §3.2. */
 const ECDSA_WITH_SHA256 = "1.2.840.10045.4.3.2";
+/** Source: ITU-T X.690 §8.9. */
+const SEQUENCE_TAG = 0x30;
 /** The hash of each signature algorithm that a request may use. */
 const REQUEST_HASHES = new Map([
   [ECDSA_WITH_SHA256, "sha256"],
@@ -99,12 +101,7 @@ export function signLeaf(
 /** Returns a PKCS #10 request (DER) for the key. Its subject is empty, because the CA ignores it. */
 export function signRequest(key: KeyObject): Uint8Array {
   const info = new CertificationRequestInfo({ subjectPKInfo: publicKeyInfo(createPublicKey(key)) });
-  const request = new CertificationRequest({
-    certificationRequestInfo: info,
-    signatureAlgorithm: signatureAlgorithm(),
-    signature: signatureOf(info, key),
-  });
-  return new Uint8Array(AsnConvert.serialize(request));
+  return withSignature(info, key);
 }
 
 /**
@@ -151,20 +148,24 @@ function signCertificate(
     subjectPublicKeyInfo: fields.publicKey,
     extensions: new asn.Extensions(extensions),
   });
-  const certificate = new asn.Certificate({
-    tbsCertificate,
-    signatureAlgorithm: signatureAlgorithm(),
-    signatureValue: signatureOf(tbsCertificate, issuer.key),
-  });
-  return new Uint8Array(AsnConvert.serialize(certificate));
+  return withSignature(tbsCertificate, issuer.key);
 }
 
 function signatureAlgorithm(): asn.AlgorithmIdentifier {
   return new asn.AlgorithmIdentifier({ algorithm: ECDSA_WITH_SHA256 });
 }
 
-function signatureOf(value: object, key: KeyObject): ArrayBuffer {
-  return Uint8Array.from(sign("sha256", new Uint8Array(AsnConvert.serialize(value)), key)).buffer;
+/**
+ * Returns the SEQUENCE of the value, the algorithm and the signature, which forms a certificate or a request. It is
+ * assembled from encoded parts, because the library would encode the value a second time, which is most of the work.
+ */
+function withSignature(value: object, key: KeyObject): Uint8Array {
+  const encode = (part: object) => new Uint8Array(AsnConvert.serialize(part));
+  const signed = encode(value);
+  const signature = new BitString(Uint8Array.from(sign("sha256", signed, key)).buffer);
+  const content = Buffer.concat([signed, encode(signatureAlgorithm()), encode(signature)]);
+  // An OCTET STRING differs from a SEQUENCE with the same content only in its tag.
+  return encode(new OctetString(Uint8Array.from(content))).fill(SEQUENCE_TAG, 0, 1);
 }
 
 function extension(extnID: string, value: object, critical = false): asn.Extension {
