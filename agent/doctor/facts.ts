@@ -45,7 +45,7 @@ export type PeerTarget = {
 };
 export type ManagerTarget = { nodeId: string; hostname: string; addr: string };
 export type EndpointTarget = {
-  /** The task's name: `<service>.<slot>.<task id>`. */
+  /** The task's name: `<service>.<slot>.<task id>`, or a description if its endpoint is unnamed. */
   name: string;
   taskId: string;
   service: string;
@@ -58,8 +58,11 @@ export type PortTarget = { service: string; address: string; publishedPort: numb
 export type DnsTarget = {
   network: string;
   gateway: string;
-  /** A ready local task on the network: its container, and a name that must resolve inside that container. */
-  task?: { container: string; name: string };
+  /**
+   * A ready local task on the network: its container, and its service's name, which must resolve inside that container.
+   * For an unnamed task, `container` is only a description and `address` identifies the container.
+   */
+  task?: { container: string; name: string; address?: string };
 };
 
 export type PeerFact = PeerTarget & {

@@ -15,7 +15,7 @@ import { engineUsesIptables } from "../host/engine-config.ts";
 import { hasEngineTable } from "../engine/firewall.ts";
 import { createEngine } from "../engine/client.ts";
 import { findMissingRules, parseBridges } from "./engine-rules.ts";
-import type { DnsOutcome, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
+import type { DnsOutcome, DnsTarget, NodeFacts, PingOutcome, TcpOutcome } from "./facts.ts";
 import { parseZones } from "./firewalld.ts";
 import { readPolicyRouting } from "./policy-routing.ts";
 import { parseDnsOutcome, parseNumber, parseRules, readPing } from "./parse.ts";
@@ -32,7 +32,7 @@ export type Probes = {
   /** Sends a DNS query from a container's network namespace. Returns undefined if that is not possible. */
   dnsOf(
     target: { gateway: string },
-    task: { container: string; name: string },
+    task: ProbedTask,
     timeoutMs: number,
   ): Promise<DnsOutcome | undefined>;
   interfaces(): Promise<Interface[]>;
@@ -48,6 +48,8 @@ export type Probes = {
   /** Maps socket inodes to the processes that own them. */
   processes(inodes: readonly string[]): Promise<Map<string, string>>;
 };
+
+type ProbedTask = NonNullable<DnsTarget["task"]>;
 
 /** The size of the IPv4 and ICMP headers in an echo request. */
 const PING_HEADER_BYTES = 28;
@@ -70,10 +72,10 @@ export function hostProbes(options: { engineSocket: string; askCommand: string[]
     },
     swarm: () => readSwarm(createEngine(options.engineSocket)),
     dns: askDns,
-    dnsOf: async ({ gateway }, { container, name }, timeoutMs) => {
-      const pid = await pidOf(options.engineSocket, container, timeoutMs);
+    dnsOf: async ({ gateway }, task, timeoutMs) => {
+      const pid = await pidOf(options.engineSocket, task, timeoutMs);
       if (pid === undefined) return undefined;
-      const ask = [...options.askCommand, gateway, name, String(timeoutMs)];
+      const ask = [...options.askCommand, gateway, task.name, String(timeoutMs)];
       const result = await run(["nsenter", "-t", String(pid), "-n", "--", ...ask]);
       return result.code === 0 ? parseDnsOutcome(result.stdout) : undefined;
     },
@@ -146,12 +148,15 @@ async function readEngineRules(
 /** Returns the PID of a container, or undefined if it is not running. */
 async function pidOf(
   engineSocket: string,
-  container: string,
+  task: ProbedTask,
   timeoutMs: number,
 ): Promise<number | undefined> {
   try {
+    const engine = createEngine(engineSocket);
+    const container = await containerOf(engine, task, timeoutMs);
+    if (container === undefined) return undefined;
     const path = `/containers/${encodeURIComponent(container)}/json`;
-    const response = await createEngine(engineSocket).request(path, { timeoutMs });
+    const response = await engine.request(path, { timeoutMs });
     // The fields of the container inspect response that are needed here. Any of them may be missing.
     const body = (await response.json()) as { State?: { Running?: boolean; Pid?: number } };
     const pid = body.State?.Pid;
@@ -248,4 +253,24 @@ function readDns(bytes: Buffer, id: number, ms: number): DnsOutcome | undefined 
   } catch {
     return undefined;
   }
+}
+
+/** Returns the name or ID of a task's container. An unnamed task is found by its address. */
+async function containerOf(
+  engine: ReturnType<typeof createEngine>,
+  { container, name, address }: ProbedTask,
+  timeoutMs: number,
+): Promise<string | undefined> {
+  if (address === undefined) return container;
+  const filters = JSON.stringify({ label: [`com.docker.swarm.service.name=${name}`] });
+  const path = `/containers/json?filters=${encodeURIComponent(filters)}`;
+  const response = await engine.request(path, { timeoutMs });
+  // The fields of the container list that are needed here.
+  const list = (await response.json()) as {
+    Id: string;
+    NetworkSettings?: { Networks?: Record<string, { IPAddress?: string }> };
+  }[];
+  return list.find(({ NetworkSettings }) =>
+    Object.values(NetworkSettings?.Networks ?? {}).some(({ IPAddress }) => IPAddress === address),
+  )?.Id;
 }

@@ -177,7 +177,7 @@ function endpointTargets(table: MeshTable, nameOf: (nodeId: string) => string): 
       if (address === undefined) continue;
       for (const port of targetPorts) {
         targets.push({
-          name: endpoint.name,
+          name: endpoint.isUnnamed ? `a task of ${service.name}` : endpoint.name,
           taskId: endpoint.taskId,
           service: service.name,
           hostname: nameOf(endpoint.nodeId),
@@ -208,11 +208,22 @@ function portTargets(table: MeshTable, address: string | undefined): PortTarget[
 function dnsTargets(table: MeshTable, devices: ReadonlySet<string>): DnsTarget[] {
   const services = new Map([...table.services.values()].map((one) => [one.serviceId, one.name]));
   const tasks = new Map<string, DnsTarget["task"]>();
-  for (const { nodeId, isReady, serviceId, name, addresses } of table.endpoints.values()) {
+  for (const {
+    nodeId,
+    isReady,
+    serviceId,
+    name,
+    addresses,
+    isUnnamed,
+  } of table.endpoints.values()) {
     const service = services.get(serviceId);
     if (nodeId !== table.settings?.nodeId || !isReady || service === undefined) continue;
-    const task = { container: name, name: service };
-    for (const { networkId } of addresses) tasks.set(networkId, task);
+    for (const { networkId, address } of addresses) {
+      const container = isUnnamed
+        ? { container: `a task of ${service}`, address }
+        : { container: name };
+      tasks.set(networkId, { ...container, name: service });
+    }
   }
   return byKey([...table.networks.values()], (network) => network.id).flatMap((network) => {
     if (network.gateway === undefined || !devices.has(bridgeName(network.id))) return [];

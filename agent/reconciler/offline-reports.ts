@@ -84,6 +84,14 @@ export function createOfflineReports(deps: {
     if (!mayStart) for (const report of reports) delete report.rank;
     return { jobs: reports, jobPeers: standbyPeers(set.now().tasks) };
   };
+  const addressesOf = (taskIds: string[]) =>
+    taskIds.flatMap(
+      (id) =>
+        set
+          .now()
+          .tasks.get(id)
+          ?.networks?.find(({ address }) => address)?.address ?? [],
+    );
   return {
     takeJobs: (nodeId, jobs) => {
       if (jobs === undefined || offlineMode.lostAtMs() === undefined) peers.delete(nodeId);
@@ -116,7 +124,13 @@ export function createOfflineReports(deps: {
         .sort();
       const awaitingIds = desiredIds.filter((id) => records.all.get(id)?.status.isAwaitingPorts);
       const awaiting = awaitingIds.length > 0 ? { awaitingIds } : {};
-      const report = { taskIds, ...awaiting, ...(fromMs === undefined ? {} : ownJobs()) };
+      const addresses = { ready: addressesOf(taskIds), awaiting: addressesOf(awaitingIds) };
+      const report = {
+        taskIds,
+        ...awaiting,
+        addresses,
+        ...(fromMs === undefined ? {} : ownJobs()),
+      };
       const text = JSON.stringify(report);
       if (text !== lastServing) output({ type: "serving", ...report });
       lastServing = text;

@@ -113,6 +113,8 @@ export type ReconcilerOutput =
       taskIds: string[];
       /** The tasks that have started but are not listening yet. */
       awaitingIds?: string[];
+      /** The first address of each task in the two lists. Other nodes know a large service's tasks only by address. */
+      addresses: { ready: string[]; awaiting: string[] };
       /**
        * This node's cron job tasks. `jobPeers` lists the nodes whose reports are needed before those jobs may run here.
        * Both are present only while no manager is reachable.

@@ -47,6 +47,8 @@ export type Peer = {
   encryption?: NodeEncryption;
   /** The value of the node's `shoal.site` label, which names a location whose nodes share a WAN link. */
   site?: string;
+  /** True if the node is down. The other nodes' subsets of a large service then cover its share of the tasks. */
+  isDown?: true;
 };
 
 /** The information about a service that every node's load balancer and DNS server need. */
@@ -82,6 +84,11 @@ export type ServiceEntry = {
    * over. The service's endpoints are then unnamed.
    */
   subset?: number;
+  /**
+   * The hostnames that a large service's tasks may have, with `*` for the parts that differ between tasks. DNS looks up
+   * only matching names at the managers.
+   */
+  hostnames?: string[];
 };
 
 /**

@@ -278,6 +278,7 @@ function peerItem(node: NodeObject): AssignmentItem | undefined {
       ...(isMapped ? { isMapped } : {}),
       ...(node.encryption ? { encryption: node.encryption } : {}),
       ...(node.spec.Labels[SITE_LABEL] ? { site: node.spec.Labels[SITE_LABEL] } : {}),
+      ...(mayServe(node) ? {} : { isDown: true }),
     },
   };
 }

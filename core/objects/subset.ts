@@ -5,7 +5,7 @@
  * A service is large if it asks for more than LARGE_SERVICE_TASKS tasks. `shoal.subset=N` makes it large above N tasks,
  * with subsets of at least N. `shoal.subset=off` and client affinity exempt it.
  */
-import { balancingOf } from "./balancing.ts";
+import { AFFINITY_LABEL, balancingOf } from "./balancing.ts";
 import type { Labels } from "./object-meta.ts";
 import { type ServiceSpec, TASKS_PER_SERVICE_MAX } from "./service.ts";
 
@@ -23,6 +23,17 @@ export function subsetLabelOf(labels: Labels | undefined): number | "off" | unde
   return /^[1-9]\d*$/.test(text) && Number(text) <= TASKS_PER_SERVICE_MAX
     ? Number(text)
     : undefined;
+}
+
+/** Validates the `shoal.subset` label. Returns an error message, or undefined if it is valid. */
+export function subsetProblem(labels: Labels | undefined): string | undefined {
+  const text = labels?.[SUBSET_LABEL];
+  if (text === undefined || text === "off") return undefined;
+  if (subsetLabelOf(labels) === undefined) {
+    return `label ${SUBSET_LABEL}: "${text}" is not a valid subset size: use a number of tasks from 1 to ${TASKS_PER_SERVICE_MAX}, or off`;
+  }
+  if (!balancingOf(labels).hasAffinity) return undefined;
+  return `label ${SUBSET_LABEL}=${text} conflicts with ${AFFINITY_LABEL}=client, which needs every node to balance over all tasks: remove one of the labels`;
 }
 
 /**

@@ -1,4 +1,5 @@
 /** The hostnames of a task's container, which its peers must be able to resolve. */
+import { retainedSpecsOf, type Service } from "./service.ts";
 import type { Task } from "./task.ts";
 
 /** The length of Docker's short container ID, which is also a container's default hostname. */
@@ -22,6 +23,21 @@ export function hostnamesOf(task: Pick<Task, "spec" | "status">): string[] {
     isTemplated(task) ? hostname : task.spec.ContainerSpec.Hostname,
   ];
   return names.flatMap((name) => name || []);
+}
+
+/**
+ * Returns the hostnames that a service's tasks may have, in lower case and with `*` in place of template actions. The
+ * earlier specs count too, because their tasks keep running during an update.
+ */
+export function hostnamePatternsOf(service: Service): string[] {
+  const patterns = retainedSpecsOf(service).flatMap(
+    (spec) =>
+      (spec.TaskTemplate.ContainerSpec.Hostname ?? "")
+        .replaceAll("{{.Service.Name}}", service.spec.Name)
+        .replaceAll(/\s*\{\{.*?\}\}\s*/gs, "*")
+        .toLowerCase() || [],
+  );
+  return [...new Set(patterns)];
 }
 
 function isTemplated({ spec }: Pick<Task, "spec">): boolean {

@@ -30,10 +30,18 @@ import {
 /** TTLs in seconds. Task lists can change at any time, while a virtual IP is stable. */
 export const LIST_TTL_S = 3;
 export const ADDRESS_TTL_S = 30;
-/** The maximum number of records in one answer. Lists are shuffled, so each answer omits different records. */
-const RECORDS_MAX = 512;
+/**
+ * The space for the records of one answer. Lists are shuffled, so each answer omits different records. A TCP message
+ * holds 65,535 bytes. The UDP figure exceeds every UDP response, so that the codec marks a long answer as truncated.
+ */
+const RECORDS_BYTES_MAX = { tcp: 64_000, udp: 2_600 };
+const RECORD_BYTES = { A: 16, AAAA: 28 };
 
-export type DnsQuestion = { name: string; type: string };
+export type DnsQuestion = {
+  name: string;
+  type: string /** @default tcp */;
+  transport?: "udp" | "tcp";
+};
 export type DnsReply = {
   type: "reply";
   code: "NOERROR" | "NXDOMAIN";
@@ -56,7 +64,7 @@ export function answerQuestion(
   random: () => number,
   networks = networksOfClient(table, clientAddress),
 ): DnsAnswer {
-  const name = question.name.toLowerCase().replace(/\.$/, "");
+  const name = lowerCaseName(question);
   if (/\.(in-addr|ip6)\.arpa$/.test(name)) return answerPointer(question, name, table, networks);
   const found = findName(networks, name, stackOfTask(table, clientAddress));
   if (!found) {
@@ -77,12 +85,30 @@ export function answerQuestion(
   if (found.v4.length === 0 && found.v6.length === 0) {
     return { type: "reply", code: "NXDOMAIN", records: [] };
   }
+  return addressReply(question, found, random);
+}
+
+/** Returns the queried name in lower case and without a trailing dot. */
+export function lowerCaseName({ name }: DnsQuestion): string {
+  return name.toLowerCase().replace(/\.$/, "");
+}
+
+/** Builds the reply for a name that has these addresses. */
+export function addressReply(
+  question: DnsQuestion,
+  found: FoundName,
+  random: () => number,
+): DnsReply {
   const ttlS = found.isList ? LIST_TTL_S : ADDRESS_TTL_S;
+  const bytes = RECORDS_BYTES_MAX[question.transport ?? "tcp"] / (question.type === "ANY" ? 2 : 1);
   const records = (type: "A" | "AAAA", addresses: string[]): DnsReply["records"] =>
     question.type === type || question.type === "ANY"
-      ? shuffle(addresses, random)
-          .slice(0, RECORDS_MAX)
-          .map((data) => ({ name: question.name, type, ttlS, data }))
+      ? sample(addresses, Math.floor(bytes / RECORD_BYTES[type]), random).map((data) => ({
+          name: question.name,
+          type,
+          ttlS,
+          data,
+        }))
       : [];
   return {
     type: "reply",
@@ -112,7 +138,7 @@ function isInSubnet({ block, subnet6 }: NetworkNames, address: string): boolean 
 }
 
 /** Parses a reverse-lookup name into an address. Returns undefined for other names. */
-function reverseLookupAddress(name: string): string | undefined {
+export function reverseLookupAddress(name: string): string | undefined {
   const [kind, labels] = name.endsWith(".in-addr.arpa")
     ? ["v4", name.slice(0, -".in-addr.arpa".length).split(".").reverse()]
     : name.endsWith(".ip6.arpa")
@@ -155,34 +181,35 @@ function answerPointer(
   }
   for (const network of networks) {
     const owner = ownerOn(table, network, address);
-    if (owner === undefined) continue;
-    const wantsPointer = question.type === "PTR" || question.type === "ANY";
-    return {
-      type: "reply",
-      code: "NOERROR",
-      records: wantsPointer
-        ? [
-            {
-              name: question.name,
-              type: "PTR",
-              ttlS: LIST_TTL_S,
-              data: `${owner}.${network.name}`,
-            },
-          ]
-        : [],
-    };
+    if (owner !== undefined) return pointerReply(question, owner, network);
   }
   return { type: "reply", code: "NXDOMAIN", records: [] };
 }
 
-function shuffle(addresses: string[], random: () => number): string[] {
-  const order = [...addresses];
-  for (let last = order.length - 1; last > 0; last -= 1) {
+/** Builds the reply to a reverse lookup of an address that `owner` has on the network. */
+export function pointerReply(
+  question: DnsQuestion,
+  owner: string,
+  network: NetworkNames,
+): DnsReply {
+  const { name, type } = question;
+  const record = { name, type: "PTR", ttlS: LIST_TTL_S, data: `${owner}.${network.name}` } as const;
+  return {
+    type: "reply",
+    code: "NOERROR",
+    records: type === "PTR" || type === "ANY" ? [record] : [],
+  };
+}
+
+/** Returns up to `count` of the addresses in random order. The cost depends on `count`, not on the list's length. */
+function sample(addresses: readonly string[], count: number, random: () => number): string[] {
+  // A Fisher-Yates shuffle that records the swapped positions instead of copying the list.
+  const swapped = new Map<number, number>();
+  const chosen: string[] = [];
+  for (let last = addresses.length - 1; last >= 0 && chosen.length < count; last -= 1) {
     const index = Math.floor(random() * (last + 1));
-    const [a, b] = [order[last], order[index]];
-    if (a === undefined || b === undefined) continue;
-    order[last] = b;
-    order[index] = a;
+    chosen.push(addresses[swapped.get(index) ?? index] ?? "");
+    swapped.set(index, swapped.get(last) ?? last);
   }
-  return order;
+  return chosen.reverse();
 }

@@ -1,11 +1,6 @@
 /** Decides which upstream servers receive a query for a name outside the cluster. Does no I/O. */
 import { isInBlock, parseIpv4 } from "../../core/ipv4.ts";
-import {
-  type NameTable,
-  nameserversOf,
-  type NetworkNames,
-  ownerOn,
-} from "../endpoints/name-table.ts";
+import { type NameTable, type NetworkNames, ownerOn } from "../endpoints/name-table.ts";
 import { type DnsAnswer, networksOfClient } from "./answer.ts";
 import type { StandaloneContainer } from "./plain-containers.ts";
 import { ENGINE_RESOLVER } from "./resolv-conf-redirect.ts";
@@ -86,9 +81,9 @@ export function allowedResolvers(
     networks.length > 0 &&
     networks.every((network) => network.isInternal) &&
     container?.hasOutsideNetwork !== true;
-  const configured = nameserversOf(names, address);
+  const configured = names.resolverAt.get(address);
   if (!configured) return isInternal ? "none" : undefined;
-  const allowed = configured.flatMap((server): Resolver[] => {
+  const allowed = configured.nameservers.flatMap((server): Resolver[] => {
     const resolver = { address: server, port: DNS_PORT };
     if (!isLoopback(server)) {
       return !isInternal || networks.some((network) => isInSubnet(network, server))
@@ -97,7 +92,9 @@ export function allowedResolvers(
     }
     // A loopback server must be queried from inside the task's container, which has the same name as the task. Skip
     // Docker's embedded resolver, because it would send the query back to this server.
-    const task = networks.map((network) => ownerOn(names, network, address)).find(Boolean);
+    const task =
+      configured.container ??
+      networks.map((network) => ownerOn(names, network, address)).find(Boolean);
     return task === undefined || server === ENGINE_RESOLVER
       ? []
       : [{ ...resolver, container: task }];

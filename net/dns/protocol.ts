@@ -2,8 +2,10 @@
  * The messages that the DNS thread receives from the main thread and, over a separate port, from the overlay networking
  * (mesh) thread.
  */
+import type { EndpointQuery } from "../../core/dispatcher/assignment.ts";
 import type { StandaloneContainersConfig } from "./plain-containers.ts";
 import type { DnsCounts, DnsServer } from "./server.ts";
+import type { FoundTask } from "./unnamed.ts";
 
 /**
  * Messages from the main thread. `link` may arrive before `init` has completed, in which case name changes are queued
@@ -25,6 +27,8 @@ export type DnsInput =
   | { type: "link" }
   /** Replaces the list of standalone containers. Replies `containers-set` once their resolv.conf files are patched. */
   | { type: "containers"; config: StandaloneContainersConfig }
+  /** Notification with the result of `find-tasks`. `tasks` is undefined if the managers did not respond. */
+  | { type: "tasks-found"; id: number; tasks: FoundTask[] | undefined }
   | { type: "status" }
   /** Stops the server and replies `done`. */
   | { type: "stop" };
@@ -34,6 +38,9 @@ export type DnsAnswer =
   | { type: "status"; counts: DnsCounts; bound: ReturnType<DnsServer["bound"]> }
   | { type: "containers-set"; problems: string[] }
   | { type: "done" };
+
+/** Asks the main thread to look up unnamed tasks at the leader. It is sent only after `link`. */
+export type DnsOutput = { type: "find-tasks"; id: number; query: EndpointQuery };
 
 /** Messages from the overlay networking (mesh) thread to the DNS thread, which applies them in order. */
 export type DnsLinkInput =

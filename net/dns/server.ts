@@ -7,16 +7,19 @@
  */
 import { createServer, type Server, type Socket } from "node:net";
 import type { NameTable } from "../endpoints/name-table.ts";
-import { answerQuestion } from "./answer.ts";
+import { answerQuestion, type DnsAnswer } from "./answer.ts";
 import { decodeQuery, type DecodedQuery, encodeAnswer } from "./codec.ts";
 import { createContainerResolver, type FindNamespace } from "./container-resolver.ts";
 import {
   allowedResolvers,
+  type DnsClient,
   dnsClientAt,
   engineResolver,
   shouldUseEngineResolver,
 } from "./forwarding.ts";
+import { createNameCache, type FindTasks } from "./name-cache.ts";
 import type { StandaloneContainers } from "./plain-containers.ts";
+import { answerFrom, lookupFor } from "./unnamed.ts";
 import { hostResolvers, type Resolver, startUpstream } from "./upstream.ts";
 
 const BIND_RETRY_MS = 1_000;
@@ -48,6 +51,8 @@ export type DnsServerOptions = {
   names: NameTable;
   containers?: Pick<StandaloneContainers, "at" | "engineSocket" | "engineServers">;
   findNamespace?: FindNamespace;
+  /** Looks up unnamed tasks at the managers. If absent, the managers count as unreachable. */
+  findTasks?: FindTasks;
   resolvers?: () => Promise<Resolver[]>;
 };
 
@@ -190,12 +195,16 @@ export function startDnsServer(options: DnsServerOptions): DnsServer {
   };
 }
 
-/** Returns the query handler. It answers cluster names synchronously and returns a promise for forwarded queries. */
+/**
+ * Returns the query handler. It answers from the name table synchronously. It returns a promise for forwarded queries
+ * and for the names of unnamed tasks.
+ */
 function createResponder(
-  { names, containers }: DnsServerOptions,
+  { names, containers, findTasks = async () => undefined }: DnsServerOptions,
   upstream: ReturnType<typeof startUpstream>,
   counts: DnsCounts,
 ) {
+  const lookUp = createNameCache(names, findTasks);
   const respond = (
     bytes: Uint8Array,
     source: string,
@@ -209,11 +218,33 @@ function createResponder(
     }
     counts.asked += 1;
     const client = dnsClientAt(names, source, gateway, containers?.at(source));
-    const answer = answerQuestion(query.question, names, source, Math.random, client.networks);
+    const question = { ...query.question, transport };
+    const answer = answerQuestion(question, names, source, Math.random, client.networks);
+    const request = { bytes, query, transport, client };
+    const isAnswered = answer.type === "reply" && answer.code === "NOERROR";
+    const lookup = isAnswered ? undefined : lookupFor(question, names, client);
+    if (!lookup) return replyOrForward(request, answer);
+    return lookUp(lookup.query).then((found) => {
+      const reply = answerFrom(question, names, lookup, found, Math.random);
+      if (reply || lookup.kind === "hostname") return replyOrForward(request, reply ?? answer);
+      return found.isCurrent
+        ? replyOrForward(request, { type: "reply", code: "NXDOMAIN", records: [] })
+        : orServfail(query, transport, Promise.resolve(undefined));
+    });
+  };
+  const replyOrForward = (
+    {
+      bytes,
+      query,
+      transport,
+      client,
+    }: { bytes: Uint8Array; query: DecodedQuery; transport: "udp" | "tcp"; client: DnsClient },
+    answer: DnsAnswer,
+  ): Uint8Array | Promise<Uint8Array> => {
     const forward = (servers: Resolver[] | "none" | undefined) =>
       servers === "none"
         ? Promise.resolve(undefined)
-        : upstream.forward({ query: bytes, transport, clientAddress: source, servers });
+        : upstream.forward({ query: bytes, transport, clientAddress: client.address, servers });
     if (shouldUseEngineResolver(client, query.question.name, answer)) {
       counts.forwarded += 1;
       // If Docker's resolver fails to resolve the name, for example because the local container is stopped, fall back

@@ -14,10 +14,12 @@ import { loadTable, type MeshTable } from "../endpoints/table.ts";
 import { changeNames, createNameTable, type NameChange } from "../endpoints/name-table.ts";
 import { nameItems } from "../endpoints/name-change.ts";
 import type { FindNamespace } from "./container-resolver.ts";
+import type { FindTasks } from "./name-cache.ts";
 import { openStandaloneContainers, type StandaloneContainers } from "./plain-containers.ts";
 import { setThreadNice } from "./priority.ts";
-import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput } from "./protocol.ts";
+import type { DnsAnswer, DnsInput, DnsLinkInput, DnsLinkOutput, DnsOutput } from "./protocol.ts";
 import { startDnsServer } from "./server.ts";
+import type { FoundTask } from "./unnamed.ts";
 
 /** The longest time spent applying changes before yielding to queries. */
 const TIME_SLICE_MS = 1;
@@ -75,17 +77,28 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
     }
   };
 
+  const lookups = new Map<number, (tasks: FoundTask[] | undefined) => void>();
+  let lastLookupId = 0;
+  const findTasks: FindTasks = async (query) => {
+    // The main thread does not listen for requests while the agent is still starting.
+    if (!link) return undefined;
+    lastLookupId += 1;
+    const id = lastLookupId;
+    worker.notify({ type: "find-tasks", id, query });
+    return new Promise((resolve) => lookups.set(id, resolve));
+  };
+
   const init = async (dir: string, port: number): Promise<DnsAnswer> => {
     const table = await loadTable(dir);
     changeNames(names, { put: nameItems(table), removed: [] });
     containers = openStandaloneContainers(dir);
-    server = startDnsServer({ port, names, containers, findNamespace });
+    server = startDnsServer({ port, names, containers, findNamespace, findTasks });
     server.setAddresses(localGateways(table));
     if (queue.length > 0) scheduleSlice();
     return { type: "ready", nameCount: names.services.size + names.endpoints.size };
   };
 
-  const worker = serveWorker<DnsInput, DnsAnswer, never>((input, port) => {
+  const worker = serveWorker<DnsInput, DnsAnswer, DnsOutput>((input, port) => {
     switch (input.type) {
       case "init":
         return init(input.dir, input.port ?? DNS_SERVER_PORT);
@@ -103,6 +116,10 @@ export function startDnsWorker(findNamespace: FindNamespace): void {
         );
         return { type: "containers-set", problems: containers.set(input.config) };
       }
+      case "tasks-found":
+        lookups.get(input.id)?.(input.tasks);
+        lookups.delete(input.id);
+        return undefined;
       case "status":
         return {
           type: "status",

@@ -25,7 +25,8 @@ function nameItem(item: AssignmentItem): NameItem | undefined {
       return { key, kind: "network", body };
     }
     case "service": {
-      const { serviceId, name, mode, virtualIps, aliases, stack, isStateful } = item.body;
+      const { serviceId, name, mode, virtualIps, aliases, stack, isStateful, subset, hostnames } =
+        item.body;
       const body = {
         serviceId,
         name,
@@ -34,6 +35,8 @@ function nameItem(item: AssignmentItem): NameItem | undefined {
         aliases,
         ...(stack === undefined ? {} : { stack }),
         ...(isStateful ? { isStateful } : {}),
+        ...(subset === undefined ? {} : { subset }),
+        ...(hostnames ? { hostnames } : {}),
       };
       return { key, kind: "service", body };
     }

@@ -110,6 +110,8 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
     case "tasks":
       return { ...listedTasks(owner, id), isList: true };
     case "slot": {
+      // The tasks of a large service have no names to search (../dns/unnamed.ts).
+      if (owner.service.body.subset !== undefined) return { v4: [], v6: [], isList: true };
       const prefix = `${owner.service.body.name}.${owner.slot}.`;
       const tasks = [...owner.group.tasks].filter(
         (task) => !task.isOutOfSlot && task.name.startsWith(prefix),
@@ -129,8 +131,12 @@ function resolveOwner(owner: Owner, id: NetworkId): FoundName {
   }
 }
 
-function addressesOn(legs: readonly NetworkAddress[], id: NetworkId): Addresses {
-  const found: Addresses = { v4: [], v6: [] };
+/** Appends the addresses on the network to `found`, and returns it. */
+export function addressesOn(
+  legs: readonly NetworkAddress[],
+  id: NetworkId,
+  found: Addresses = { v4: [], v6: [] },
+): Addresses {
   for (const leg of legs) {
     if (leg.networkId !== id) continue;
     found.v4.push(leg.address);
@@ -142,10 +148,8 @@ function addressesOn(legs: readonly NetworkAddress[], id: NetworkId): Addresses 
 function listedTasks(group: TaskGroup, id: NetworkId): Addresses {
   const known = group.listed?.get(id);
   if (known) return known;
-  const found = addressesOn(
-    [...group.tasks].filter((task) => task.isListed).flatMap(addressesOf),
-    id,
-  );
+  const found: Addresses = { v4: [], v6: [] };
+  for (const task of group.tasks) if (task.isListed) addressesOn(addressesOf(task), id, found);
   group.listed ??= new Map();
   group.listed.set(id, found);
   return found;

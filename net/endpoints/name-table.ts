@@ -19,6 +19,8 @@ export type ResolverEntry = {
   /** The task's IP addresses. A query is attributed to the task by its source address. */
   addresses: string[];
   nameservers: string[];
+  /** The task's container, inside which a server on a loopback address is queried. Absent in older saved tables. */
+  container?: string;
 };
 
 /** The fields that DNS needs from each kind of item. */
@@ -57,7 +59,10 @@ export type NetworkAddress = { networkId: NetworkId; address: string; address6?:
 export type EndpointRecord = {
   kind: "endpoint";
   key: string;
+  /** Empty for an unnamed endpoint (`../dns/unnamed.ts`). */
   name: string;
+  /** The table's version at which the task got its addresses. An unnamed endpoint's key can pass to another task. */
+  sinceVersion: number;
   group: TaskGroup;
   /** The task's network attachments. A single attachment, the usual case, is stored without an array. */
   legs: NetworkAddress | NetworkAddress[];
@@ -118,11 +123,15 @@ export type NameTable = {
   ordered: NetworkNames[];
   endpoints: Map<string, EndpointRecord>;
   services: Map<string, ServiceRecord>;
+  /** The services whose endpoints are unnamed. */
+  large: Set<ServiceRecord>;
+  /** Increases with each new task. */
+  version: number;
   groups: Map<ServiceId, TaskGroup>;
   /** The tasks and services that own each IPv4 or IPv6 address. */
   byAddress: OwnersBy<EndpointRecord | ServiceRecord>;
   resolvers: Map<string, ResolverEntry>;
-  nameserversOf: Map<string, string[]>;
+  resolverAt: Map<string, ResolverEntry>;
 };
 
 /**
@@ -164,10 +173,12 @@ export function createNameTable(): NameTable {
     ordered: [],
     endpoints: new Map(),
     services: new Map(),
+    large: new Set(),
+    version: 0,
     groups: new Map(),
     byAddress: new Map(),
     resolvers: new Map(),
-    nameserversOf: new Map(),
+    resolverAt: new Map(),
   };
 }
 
@@ -196,10 +207,16 @@ function putName(table: NameTable, item: NameItem): void {
       orderNetworks(table);
       return;
     }
-    case "endpoint":
+    case "endpoint": {
+      const old = table.endpoints.get(item.key);
+      // A task never returns to its slot, so an endpoint that does belongs to a new task.
+      const isSameTask =
+        old?.group.serviceId === item.body.serviceId && (!old.isOutOfSlot || item.body.isOutOfSlot);
+      if (!isSameTask) table.version += 1;
       removeEndpoint(table, item.key);
-      addEndpoint(table, item.key, item.body);
+      addEndpoint(table, item.key, item.body, isSameTask ? old.sinceVersion : table.version);
       return;
+    }
     case "service":
       removeService(table, item.key);
       addService(table, item.key, item.body);
@@ -207,9 +224,7 @@ function putName(table: NameTable, item: NameItem): void {
     case "resolver":
       removeResolver(table, item.key);
       table.resolvers.set(item.key, item.body);
-      for (const address of item.body.addresses) {
-        table.nameserversOf.set(address, item.body.nameservers);
-      }
+      for (const address of item.body.addresses) table.resolverAt.set(address, item.body);
   }
 }
 
@@ -294,6 +309,7 @@ function forEndpointNames(
   record: EndpointRecord,
   visit: (networkId: NetworkId, name: string) => void,
 ): void {
+  if (record.name === "") return;
   const own = record.name.toLowerCase();
   const all = record.aliases
     ? new Set([own, ...record.aliases.map((alias) => alias.toLowerCase())])
@@ -313,7 +329,12 @@ function forHostnames(
   }
 }
 
-function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]): void {
+function addEndpoint(
+  table: NameTable,
+  key: string,
+  body: NameBodies["endpoint"],
+  sinceVersion: number,
+): void {
   // Reuse the ID string of the stored network to save memory. Otherwise each task would keep the copy that arrived in
   // its message.
   const legs = body.addresses.map((leg) => ({
@@ -327,6 +348,7 @@ function addEndpoint(table: NameTable, key: string, body: NameBodies["endpoint"]
     kind: "endpoint",
     key,
     name,
+    sinceVersion,
     group,
     legs: first && legs.length === 1 ? first : legs,
     aliases,
@@ -394,6 +416,7 @@ function addService(table: NameTable, key: string, body: NameBodies["service"]):
   const record: ServiceRecord = { kind: "service", key, body, group, networkIds: [] };
   group.services.push(record);
   table.services.set(key, record);
+  if (body.subset !== undefined) table.large.add(record);
   forAddresses(body.virtualIps, (address) => addOwner(table.byAddress, address, record));
   addServiceNames(table, record);
 }
@@ -402,6 +425,7 @@ function removeService(table: NameTable, key: string): void {
   const record = table.services.get(key);
   if (!record) return;
   table.services.delete(key);
+  table.large.delete(record);
   removeServiceNames(table, record);
   forAddresses(record.body.virtualIps, (address) => removeOwner(table.byAddress, address, record));
   record.group.services = record.group.services.filter((other) => other !== record);
@@ -442,11 +466,12 @@ function removeResolver(table: NameTable, key: string): void {
   if (!entry) return;
   table.resolvers.delete(key);
   for (const address of entry.addresses) {
-    if (table.nameserversOf.get(address) === entry.nameservers) table.nameserversOf.delete(address);
+    if (table.resolverAt.get(address) === entry) table.resolverAt.delete(address);
   }
 }
 
-function endpointAt(table: NameTable, address: string): EndpointRecord | undefined {
+/** Returns the task or standalone container that has this address. */
+export function endpointAt(table: NameTable, address: string): EndpointRecord | undefined {
   let owner: EndpointRecord | undefined;
   for (const one of ownersOf(table.byAddress, address)) {
     // Addresses should be unique. If they are not, choose by key so that arrival order does not matter.
@@ -473,7 +498,7 @@ export function networksOfTask(table: NameTable, address: string): NetworkNames[
   return table.ordered.filter((network) => ids.has(network.id));
 }
 
-/** Returns the name of the task or service that has this address on the network. */
+/** Returns the name of the task or service that has this address on the network, if the table has that name. */
 export function ownerOn(
   table: NameTable,
   network: NetworkNames,
@@ -486,11 +511,6 @@ export function ownerOn(
     const legs = one.kind === "endpoint" ? addressesOf(one) : one.body.virtualIps;
     if (legs.some(isHere) && (!owner || one.key > owner.key)) owner = one;
   }
-  if (!owner) return undefined;
-  return owner.kind === "endpoint" ? owner.name : owner.body.name;
-}
-
-/** Returns the upstream DNS servers configured for the task with this address, or undefined to use the host's. */
-export function nameserversOf(table: NameTable, address: string): string[] | undefined {
-  return table.nameserversOf.get(address);
+  if (owner?.kind === "service") return owner.body.name;
+  return owner?.name === "" ? undefined : owner?.name;
 }

@@ -31,7 +31,34 @@ export type ReadinessReport = {
    * other.
    */
   awaitingIds?: readonly string[];
+  /**
+   * The first address of each task in the two lists, which identifies an unnamed endpoint. Absent if the node runs
+   * version 0.2.0 or earlier.
+   */
+  addresses?: { ready: readonly string[]; awaiting: readonly string[] };
 };
+
+/**
+ * Returns a function that finds an endpoint of the reporting node in its report. The result is `unknown` if the node
+ * is unreachable, or if the endpoint is unnamed and the node reports only task IDs.
+ */
+export function readReport({
+  taskIds,
+  awaitingIds = [],
+  addresses,
+}: Omit<ReadinessReport, "nodeId">): (
+  endpoint: EndpointEntry,
+) => "ready" | "awaiting" | "unready" | "unknown" {
+  if (taskIds === "silent") return () => "unknown";
+  const ready = new Set([...taskIds, ...(addresses?.ready ?? [])]);
+  const awaiting = new Set([...awaitingIds, ...(addresses?.awaiting ?? [])]);
+  return (endpoint) => {
+    if (endpoint.isUnnamed && !addresses && ready.size > 0) return "unknown";
+    const name = endpoint.isUnnamed ? (endpoint.addresses[0]?.address ?? "") : endpoint.taskId;
+    if (ready.has(name)) return "ready";
+    return awaiting.has(name) ? "awaiting" : "unready";
+  };
+}
 
 export type ReadinessOverrides = {
   /**
@@ -88,23 +115,26 @@ export function createReadinessOverrides(): ReadinessOverrides {
       const known = table.endpoints.get(key);
       if (entry.isReady || entry.serviceId === "" || !known?.isReady || overrides.has(key))
         continue;
+      if (!isSameOwner(known, entry)) continue;
       const isUnconfirmed = !wasConnected || entry.nodeId !== table.settings?.nodeId;
       overrides.set(key, { told: entry, isReady: true, isAwaitingPorts: false, isUnconfirmed });
     }
   };
 
   return {
-    record: (table, { nodeId, taskIds, awaitingIds }) => {
-      const serving = taskIds === "silent" ? undefined : new Set(taskIds);
+    record: (table, report) => {
+      const { nodeId, taskIds } = report;
+      const stateOf = readReport(report);
       for (const [key, endpoint] of table.endpoints) {
         if (endpoint.nodeId !== nodeId || endpoint.serviceId === "") continue;
         const before = overrides.get(key);
         if (isConnected && !before) continue;
+        const state = stateOf(endpoint);
         overrides.set(key, {
           told: before?.told ?? endpoint,
-          isReady: serving?.has(endpoint.taskId) ?? (before ?? endpoint).isReady,
-          isAwaitingPorts: awaitingIds?.includes(endpoint.taskId) ?? false,
-          isUnconfirmed: serving === undefined,
+          isReady: state === "unknown" ? (before ?? endpoint).isReady : state === "ready",
+          isAwaitingPorts: state === "awaiting",
+          isUnconfirmed: taskIds === "silent",
         });
       }
       return itemsOf(overridden(table.endpoints, overrides)).filter(({ key, body }) => {
@@ -133,8 +163,9 @@ export function createReadinessOverrides(): ReadinessOverrides {
         const isSettled = isFirst
           ? !contradicts(override, told)
           : told.isReady !== override.told.isReady;
+        const isReplaced = !isSameOwner(override.told, told);
         override.told = told;
-        if (endpoints.has(key) && !isSettled && !told.isOutOfSlot) continue;
+        if (endpoints.has(key) && !isSettled && !isReplaced && !told.isOutOfSlot) continue;
         overrides.delete(key);
         if (!endpoints.has(key)) continue;
         endpoints.set(key, told);
@@ -150,6 +181,11 @@ export function createReadinessOverrides(): ReadinessOverrides {
       return put;
     },
   };
+}
+
+/** Returns false if the key of an unnamed endpoint has passed to a task of another node or service. */
+function isSameOwner(a: EndpointEntry, b: EndpointEntry): boolean {
+  return a.nodeId === b.nodeId && a.serviceId === b.serviceId;
 }
 
 function contradicts({ isReady, isUnconfirmed }: Override, told: EndpointEntry): boolean {

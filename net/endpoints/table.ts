@@ -17,7 +17,7 @@ import {
   type ServiceEntry,
 } from "../../core/dispatcher/assignment.ts";
 import type { Network } from "../../core/objects/network.ts";
-import type { Task } from "../../core/objects/task.ts";
+import { type Task, taskName } from "../../core/objects/task.ts";
 import type { ResolverEntry } from "./name-table.ts";
 
 /**
@@ -114,7 +114,7 @@ function resolverOf(task: Task): ResolverEntry | undefined {
   const addresses = (task.networks ?? []).flatMap(({ address, address6 }) =>
     [address, address6].filter((text) => text !== undefined),
   );
-  return { addresses, nameservers };
+  return { addresses, nameservers, container: taskName(task) };
 }
 
 /**

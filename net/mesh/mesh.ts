@@ -103,6 +103,7 @@ export type Mesh = {
     nodeId: string | undefined,
     taskIds: ReadinessReport["taskIds"],
     awaitingIds?: readonly string[],
+    addresses?: ReadinessReport["addresses"],
   ): void;
   /** Records a new address that a node reports for itself. */
   moved(move: AddressChange): void;

@@ -67,12 +67,14 @@ export function createOfflineUpdates(
       nodeId: string | undefined,
       taskIds: ReadinessReport["taskIds"],
       awaitingIds: readonly string[] = [],
+      addresses?: ReadinessReport["addresses"],
     ) => {
       // An undefined `nodeId` means a report about this node's own tasks. The first one marks the start of offline mode.
       if (nodeId === undefined && !isConnected) setOffline(true);
       const reporterId = nodeId ?? table.settings?.nodeId;
       if (reporterId === undefined) return;
-      putItems(readyTasks.record(table, { nodeId: reporterId, taskIds, awaitingIds }));
+      const report = { nodeId: reporterId, taskIds, awaitingIds, ...(addresses && { addresses }) };
+      putItems(readyTasks.record(table, report));
     },
     moved: (move: AddressChange) => putItems(moves.record(table, move)),
     managersLost: () => {

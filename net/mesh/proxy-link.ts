@@ -6,6 +6,7 @@ import { join } from "node:path";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../core/errors.ts";
 import type { ProxyCertificate } from "../../core/objects/ingress.ts";
+import { rankOf, subsetOf } from "../endpoints/subset.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import type { ProxyController } from "../proxy/controller.ts";
 import { CONFIG_DIR } from "../proxy/layout.ts";
@@ -114,7 +115,12 @@ export function routedServices(table: MeshTable): RoutedService[] {
     if (endpoint.isReady) ready.get(endpoint.serviceId)?.push(endpoint);
   }
   const networkById = new Map([...table.networks.values()].map((network) => [network.id, network]));
-  return services.map(({ serviceId, name, routes = [], balancing }) => {
+  const peers = [...table.peers.values()];
+  const self = peers.find(({ nodeId }) => nodeId === table.settings?.nodeId);
+  const rank = self ? rankOf(self, peers) : { rank: 0, count: 1 };
+  const addressesOf = (tasks: readonly EndpointEntry[]) =>
+    tasks.flatMap((task) => publishAddressOf(task, networkById) ?? []);
+  return services.map(({ serviceId, name, routes = [], balancing, subset }) => {
     const tasks = ready.get(serviceId) ?? [];
     const local = balancing?.isLocalFirst
       ? tasks.filter(({ nodeId }) => nodeId === table.settings?.nodeId)
@@ -123,9 +129,8 @@ export function routedServices(table: MeshTable): RoutedService[] {
       name,
       routes,
       hasAffinity: balancing?.hasAffinity === true,
-      addresses: (local.length > 0 ? local : tasks).flatMap(
-        (task) => publishAddressOf(task, networkById) ?? [],
-      ),
+      addresses:
+        local.length > 0 ? addressesOf(local) : [...subsetOf(addressesOf(tasks), subset, rank)],
     };
   });
 }

@@ -13,7 +13,7 @@ import type { DnsPublisher } from "./dns-publisher.ts";
 import type { Encryption } from "./encryption/encryption.ts";
 import type { createKernelReconciler } from "./kernel-reconciler.ts";
 import type { Interface } from "./kernel/observe.ts";
-import { differenceOf } from "./plan/lists.ts";
+import { changedLegs } from "./plan/legs.ts";
 import { bridgeName, isBridgeName, MESH_DEVICE } from "./plan/names.ts";
 import type { NatTunnelPlan } from "./plan/nat-tunnel-plan.ts";
 import { createPlanMemory, type MeshPlan, planMesh, type PlanOptions } from "./plan/plan.ts";
@@ -93,7 +93,7 @@ export function createReconciler(deps: ReconcilerDeps): Reconciler {
   };
   let knownAddresses: MeshPlan["legs"] = [];
   const handleAddressChanges = (plan: MeshPlan, interfaces: Interface[]) => {
-    const [removed, added] = differenceOf(knownAddresses, plan.legs);
+    const { removed, added } = changedLegs(knownAddresses, plan.legs);
     // Announce addresses that now belong to tasks on other nodes. Local containers may still have the previous owner's
     // MAC address in their neighbour caches.
     announcer.announce(announcementsOf(plan, added, table.settings?.nodeId, interfaces));
@@ -250,6 +250,7 @@ function createPlanner(table: MeshTable, features: HostFeatures, balance: "rando
       balance,
       hasBrNetfilter: features.hasBrNetfilter,
       hasLocalVirtualIps: backend.hasLocalVirtualIps,
+      needsUnready: backend.name === "ipvs",
       sysctls: backend.sysctls,
       hasIpv6: features.hasIpv6 ?? true,
       // Include only shoal's bridges. Container interfaces change with every task, and any change to these options

@@ -27,7 +27,7 @@ const PENDING_ADDRESSES_MAX = 4_096;
 export type StaleFlows = {
   /**
    * Deletes the conntrack entries of task addresses that no longer exist. Each item has the form
-   * `<address>@<node ID>@<task ID>`.
+   * `<address>@<node ID>@<owner>`.
    */
   attachmentsRemoved(entries: readonly string[]): void;
   /**

@@ -44,7 +44,9 @@ export function startMeshWorker(): void {
       case "assignments":
         return ifRunning((mesh) => mesh.assignments(input));
       case "serving":
-        return ifRunning((mesh) => mesh.serving(input.nodeId, input.taskIds, input.awaitingIds));
+        return ifRunning((mesh) =>
+          mesh.serving(input.nodeId, input.taskIds, input.awaitingIds, input.addresses),
+        );
       case "moved":
         return ifRunning((mesh) => mesh.moved(input));
       case "managers-lost":

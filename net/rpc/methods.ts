@@ -467,6 +467,13 @@ const NOTE_TABLE = {
     body: z.object({
       taskIds: z.array(shortText).max(SERVING_MAX),
       awaitingIds: z.array(shortText).max(SERVING_MAX).exactOptional(),
+      /** The first address of each of those tasks. Absent if the sender runs version 0.2.0 or earlier. */
+      addresses: z
+        .object({
+          ready: z.array(shortText).max(SERVING_MAX),
+          awaiting: z.array(shortText).max(SERVING_MAX),
+        })
+        .exactOptional(),
       /** The node's tasks of cron jobs. Absent if it can reach a manager, or is below feature level 3. */
       jobs: z
         .array(

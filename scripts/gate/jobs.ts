@@ -12,6 +12,7 @@ export type Job = Cost & {
 /** These count lost requests: a client that gets no CPU for as long as a task drains loses some. */
 const EXCLUSIVE_FILES = [
   "lossless",
+  "large-services",
   "chaos",
   "upgrade",
   "engines",

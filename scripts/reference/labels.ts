@@ -191,6 +191,13 @@ export const LABELS: Readonly<Record<`shoal.${string}`, Label>> = {
     description: "Moves a replica to another node after its node has been down for this long",
     topic: "stateful",
   },
+  "shoal.subset": {
+    scope: "service",
+    values: "A number of tasks, or `off`",
+    description:
+      "Makes each node balance over at least this many tasks instead of all. Without the label, subsets start above 512 tasks",
+    topic: "network",
+  },
   "shoal.update.progress-deadline": {
     scope: "service",
     values: "A duration, or `none`",

@@ -8,7 +8,7 @@ import { scaledForLoad } from "../fixtures/pace.ts";
 import { IS_FULL } from "../fixtures/full.ts";
 import { describeLab, formSwarm, type Lab, waitFor } from "./lab.ts";
 import { bunMounts } from "./traffic/bun-container.ts";
-import type { HoldResult } from "./traffic/hold.ts";
+import { hold, holdCommand } from "./traffic/start-hold.ts";
 
 const PORT = 8_080;
 const LATE_PORT = 9_100;
@@ -49,29 +49,6 @@ const virtualIpOf = async (service: string) =>
   (await docker("service inspect -f", "{{range .Endpoint.VirtualIPs}}{{.Addr}} {{end}}", service))
     .split(" ")[0]
     ?.split("/")[0] ?? "";
-
-/** Starts hold.ts and waits for its first response. The returned function stops it and returns its result. */
-async function hold(command: string[]): Promise<() => Promise<HoldResult>> {
-  const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
-  let output = "";
-  const reading = (async () => {
-    for await (const chunk of child.stdout) output += new TextDecoder().decode(chunk);
-  })();
-  await waitFor("the first answer", () => output.startsWith("ready") || child.exitCode !== null);
-  return async () => {
-    await child.stdin.write("\n");
-    await child.stdin.end();
-    await reading;
-    // The cast follows the output of hold.ts.
-    return JSON.parse(output.replace("ready\n", "")) as HoldResult;
-  };
-}
-const holdCommand = (host: string, port: number) => [
-  process.execPath,
-  join(traffic, "hold.ts"),
-  host,
-  String(port),
-];
 
 describeLab("the mesh during restarts and moves", { hosts: 3, agents: true }, (made) => {
   beforeAll(async () => {

@@ -17,6 +17,7 @@ import {
   filterNetReport,
   redact,
 } from "./response-filter.ts";
+import { withTaskIds } from "./connection-tasks.ts";
 import { isVisibleNetwork } from "../authz/stack-scope.ts";
 import { listenerNotes, meshPortsOf } from "./why-network.ts";
 import { json, schemaRef } from "./openapi.ts";
@@ -367,7 +368,10 @@ export const SHOAL_ROUTES = [
             free: freeCount(pool),
           })),
       );
-      const nodes = await orError(async () => filterConnections(context, await deps.connections()));
+      const nodes = await orError(async () => {
+        const counts = await deps.connections();
+        return filterConnections(context, await deps.read((view) => withTaskIds(view, counts)));
+      });
       return c.json({
         networks,
         nodes: "value" in nodes ? nodes.value : [],

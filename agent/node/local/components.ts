@@ -27,6 +27,7 @@ import type { StandaloneContainer } from "../../../net/dns/plain-containers.ts";
 import { loadTable } from "../../../net/endpoints/table.ts";
 import { type ContainerDns, startContainerDns } from "./container-dns.ts";
 import { meshDir, takeDnsThread } from "./dns-thread.ts";
+import { forwardTaskLookups } from "./find-tasks.ts";
 import { filterForMesh, filterForReconciler } from "../session/assignment-filter.ts";
 import { createNatTunnelThread } from "./nat-tunnel-thread.ts";
 import { createOfflineMode, type LocalWorkers, type OfflineOptions } from "./offline-mode.ts";
@@ -121,7 +122,7 @@ type LocalOptions = OfflineOptions & {
   meshBackend: "auto" | BackendName;
   /** Loads an image that the cluster stores into the engine. */
   loadClusterImage?(reference: string): Promise<void>;
-  /** Returns the connection over which the certificates of the HTTP proxy are fetched. */
+  /** Returns the connection over which the certificates of the HTTP proxy and the names of tasks are fetched. */
   leaderConnection?: NodeDeps["connection"];
   /** Called when any container is removed or disconnected from a network. */
   onContainerGone(): void;
@@ -208,6 +209,7 @@ export async function startLocalComponents(options: LocalOptions): Promise<Local
     else if (output.type === "passage") natTunnel.follow(output.plan);
     else logMeshProblem(log, output);
   });
+  forwardTaskLookups(dns.client, options.leaderConnection);
   const stopBoth = () =>
     Promise.all([reconciler.stop({ type: "stop" }), mesh.stop({ type: "stop" }), natTunnel.stop()]);
   const stopAll = async () => {

@@ -4,11 +4,11 @@
  */
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import type { DnsAnswer, DnsInput } from "../../../net/dns/protocol.ts";
+import type { DnsAnswer, DnsInput, DnsOutput } from "../../../net/dns/protocol.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../../host/worker-client.ts";
 
 export type DnsThread = {
-  client: WorkerClient<DnsInput, DnsAnswer, never>;
+  client: WorkerClient<DnsInput, DnsAnswer, DnsOutput>;
   /** Settles once the thread has loaded the service endpoints stored on disk and is serving their names. */
   ready: Promise<DnsAnswer>;
 };
@@ -16,7 +16,7 @@ export type DnsThread = {
 let early: DnsThread | undefined;
 
 function startThread(dataDir: string, spawn: SpawnWorker): DnsThread {
-  const client = workerClient<DnsInput, DnsAnswer, never>(spawn("dns"), "dns");
+  const client = workerClient<DnsInput, DnsAnswer, DnsOutput>(spawn("dns"), "dns");
   const ready = client.request({ type: "init", dir: meshDir(dataDir) });
   // Prevent an unhandled rejection. The error is not lost, because the code that takes over this thread awaits `ready`.
   ready.catch(() => undefined);

@@ -95,7 +95,7 @@ export function createOfflineMode(options: OfflineOptions, { reconciler, mesh }:
       }
       if (!isExchanging) return;
       mesh.notify(output);
-      neighbours?.tell(output.taskIds, output.awaitingIds, jobs);
+      neighbours?.tell(output.taskIds, output.awaitingIds, jobs, output.addresses);
       neighbours?.include(jobPeers);
     },
     awaited: (serviceNames: Parameters<typeof remoteTasks.ask>[0]) => {

@@ -23,6 +23,7 @@ import type { Random } from "../../../core/random.ts";
 import { crash } from "../../../core/threads/crash.ts";
 import { NEIGHBOUR_PORT } from "../../../net/mesh/plan/names.ts";
 import { connectRpc } from "../../../net/rpc/client.ts";
+import type { RpcNotes } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
 import { type RpcServer, startRpcServer } from "../../../net/rpc/server.ts";
 import type { AddressChange } from "../../../net/endpoints/moves.ts";
@@ -53,6 +54,7 @@ export type PeerHealth = {
     taskIds: readonly string[],
     awaitingIds?: readonly string[],
     jobs?: readonly JobReport[],
+    addresses?: { ready: string[]; awaiting: string[] },
   ): void;
   /** Exchanges reports with these nodes too, even if they are not among the nearest. Call it after `tell`. */
   include(nodeIds: readonly NodeId[]): void;
@@ -106,7 +108,7 @@ type Round = PeerHealth;
 function startRound(ports: PeerHealthDeps): Round {
   const { log } = ports;
   let isOver = false;
-  let serving: { taskIds: string[]; awaitingIds?: string[]; jobs?: JobReport[] } = { taskIds: [] };
+  let serving: RpcNotes["serving"]["body"] = { taskIds: [] };
   let server: RpcServer | undefined;
   let discovery: PeerDiscovery | undefined;
   /** For each peer that is waiting to be redialed after a failure, a function that redials it immediately. */
@@ -239,11 +241,12 @@ function startRound(ports: PeerHealthDeps): Round {
 
   return {
     include,
-    tell: (taskIds, awaitingIds, jobs) => {
+    tell: (taskIds, awaitingIds, jobs, addresses) => {
       serving = {
         taskIds: [...taskIds],
         ...(awaitingIds ? { awaitingIds: [...awaitingIds] } : {}),
         ...(jobs ? { jobs: [...jobs] } : {}),
+        ...(addresses ? { addresses } : {}),
       };
       for (const connection of open) say(connection);
     },

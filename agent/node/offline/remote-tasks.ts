@@ -4,7 +4,7 @@
  * failure.
  */
 import type { NodeId } from "../../../core/ids.ts";
-import type { ReadinessReport } from "../../../net/endpoints/serving.ts";
+import { type ReadinessReport, readReport } from "../../../net/endpoints/serving.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
 import type { RemoteTask } from "../../reconciler/start-order.ts";
 
@@ -21,17 +21,20 @@ export function createRemoteTasks(ports: {
   table(): Promise<Pick<MeshTable, "settings" | "services" | "endpoints">>;
   tell(tasks: RemoteTask[]): void;
 }): RemoteTasks {
-  const words = new Map<NodeId, ReadinessReport["taskIds"]>();
+  const reports = new Map<NodeId, ReturnType<typeof readReport>>();
   let asked: readonly string[] = [];
   const answer = async () => {
     // Avoid reading the service endpoints from disk when no service is watched.
     if (asked.length === 0) return;
     const { settings, services, endpoints } = await ports.table();
     const names = new Map([...services.values()].map(({ serviceId, name }) => [serviceId, name]));
-    const tasks = [...endpoints.values()].flatMap(({ nodeId, serviceId, taskId }) => {
+    const tasks = [...endpoints.values()].flatMap((endpoint) => {
+      const { nodeId, serviceId } = endpoint;
       const serviceName = names.get(serviceId) ?? "";
       if (nodeId === settings?.nodeId || !asked.includes(serviceName)) return [];
-      return [{ serviceName, isServing: words.get(nodeId)?.includes(taskId) ?? false }];
+      const state = reports.get(nodeId)?.(endpoint);
+      // An older node cannot say which of its unnamed tasks are ready, so any ready task on that node counts.
+      return [{ serviceName, isServing: state === "ready" || state === "unknown" }];
     });
     ports.tell(tasks);
   };
@@ -40,8 +43,9 @@ export function createRemoteTasks(ports: {
       asked = serviceNames;
       return answer();
     },
-    take: ({ nodeId, taskIds }) => {
-      words.set(nodeId, taskIds);
+    take: (report) => {
+      if (report.taskIds === "silent") reports.delete(report.nodeId);
+      else reports.set(report.nodeId, readReport(report));
       return answer();
     },
   };

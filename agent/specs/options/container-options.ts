@@ -29,6 +29,7 @@ import { BACKUP_LABELS } from "../../../core/objects/backup-labels.ts";
 import { SCHEDULE_LABELS } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL } from "../../../core/objects/start-order.ts";
 import { STATEFUL_LABELS } from "../../../core/objects/stateful.ts";
+import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts";
 import { PROGRESS_DEADLINE_LABEL } from "../../../core/orchestrator/progress-deadline.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
@@ -526,6 +527,7 @@ const SERVICE_LABELS: readonly string[] = [
   PREFER_LABEL,
   AFFINITY_LABEL,
   PUBLISH_LABEL,
+  SUBSET_LABEL,
   ...STATEFUL_LABELS,
   DEPENDS_ON_LABEL,
   ...SCHEDULE_LABELS,

@@ -10,6 +10,7 @@ import { MAX_UNAVAILABLE_LABEL } from "../../../core/objects/max-unavailable.ts"
 import { SITE_LABEL } from "../../../core/objects/node.ts";
 import type { Labels } from "../../../core/objects/object-meta.ts";
 import { ON_NODE_REMOVAL_LABEL } from "../../../core/objects/stateful.ts";
+import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { WHEN_SILENT_LABEL } from "../../../core/objects/when-silent.ts";
 import { requireLevel, VOLUMES_LEVEL } from "../../../core/store/levels.ts";
 import type { ClusterView } from "../../../core/store/view.ts";
@@ -23,6 +24,7 @@ const LEVELS: Record<string, number> = {
   ...Object.fromEntries(BACKUP_LABELS.map((label) => [label, VOLUMES_LEVEL])),
   [ON_NODE_REMOVAL_LABEL]: 3,
   [MAX_UNAVAILABLE_LABEL]: 3,
+  [SUBSET_LABEL]: 3,
 };
 
 /**

@@ -21,6 +21,7 @@ import type { ContainerSpec, TaskSpec } from "../../../core/objects/task.ts";
 import { drainProblem } from "../../../core/dispatcher/withdrawal.ts";
 import { backupProblem } from "../../../core/objects/backup-labels.ts";
 import { backupSecretProblem } from "../../../core/backups/secrets.ts";
+import { subsetProblem } from "../../../core/objects/subset.ts";
 import { balancingProblem } from "../../../core/objects/balancing.ts";
 import { scheduleProblem } from "../../../core/objects/job-schedule.ts";
 import { DEPENDS_ON_LABEL, dependencyProblem } from "../../../core/objects/start-order.ts";
@@ -397,6 +398,7 @@ function validateExtensions(view: ClusterView, spec: ServiceSpec, ownId: string 
     listenProblem(spec.Labels) ??
     whenSilentProblem(spec) ??
     balancingProblem(spec) ??
+    subsetProblem(spec.Labels) ??
     scheduleProblem(spec) ??
     backupProblem(spec) ??
     backupSecretProblem(view, spec) ??

@@ -11,10 +11,12 @@
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
+import { type NodeRank, subsetOf } from "../../endpoints/subset.ts";
 import { chainNamePart, ENCRYPTED_DEVICE } from "./names.ts";
 import type { FilterPlan, MeshProxy, MeshRoute } from "./plan.ts";
 import { compareAddress, hostBlock, uniqueAddresses } from "./addresses.ts";
 import { chooseVirtualIps, type PortEntry } from "./choices.ts";
+import { legsOf } from "./legs.ts";
 import {
   addRun,
   compareText,
@@ -45,6 +47,7 @@ export type TaskChange = {
 /** All inputs for computing one address family's routes and filter entries, except the tasks. */
 export type FamilyContext = {
   selfId: string;
+  rank: NodeRank;
   /** The preferred source address of routes, which is this node's own address inside the overlay (its mesh address). */
   source: string;
   hopOf: ReadonlyMap<string, Hop>;
@@ -64,6 +67,7 @@ export type FamilyContext = {
   isSparse: boolean;
   /** True if virtual IPs are configured as local addresses of the host, as IPVS requires. */
   hasLocalVirtualIps: boolean;
+  needsUnready: boolean;
   isAddress(text: string): boolean;
 };
 
@@ -98,7 +102,7 @@ export type FamilyState = {
   conflictingRoutes: MeshRoute[];
   /** Routes to virtual IPs, sorted. */
   serviceRoutes: MeshRoute[];
-  /** The tasks' addresses, each as `<address>@<node ID>@<task ID>`, grouped by task key. */
+  /** The tasks' addresses, each with its owner (`legs.ts`), grouped by task key. */
   legs: Runs<string>;
   ready: Runs<string>;
   /** Published ports, by service. */
@@ -281,6 +285,9 @@ function patchServices(
     if (after) ids.add(after.endpoint.serviceId);
   }
   moveTasks(tasksOf, ids, tasks);
+  if (context.rank !== contextBefore.rank) {
+    for (const [id, { subset }] of context.services) if (subset !== undefined) ids.add(id);
+  }
   const changed = [...ids].map((id) => ({ id, ...serviceParts(context, id, tasksOf.get(id)) }));
   const added = changed.flatMap(({ id, virtualIps }) => (services.has(id) ? virtualIps : []));
   if (!updateServiceClaims(state.claims, removed, added)) return undefined;
@@ -377,12 +384,12 @@ const NO_PARTS: TaskParts = {
 };
 
 function taskParts(context: FamilyContext, task: PlannedTask): TaskParts {
-  const { nodeId, taskId, addresses, isReady } = task.endpoint;
+  const { nodeId, addresses, isReady } = task.endpoint;
   const isLocal = nodeId === context.selfId;
   const localAddresses = isLocal ? addresses.map(({ address }) => address) : NONE;
   return {
     routes: isLocal ? NONE : routesOf(context, task),
-    legs: addresses.map(({ address }) => `${address}@${nodeId}@${taskId}`),
+    legs: legsOf(task.endpoint),
     ready: isReady ? localAddresses : NONE,
     localAddresses,
     selfLoops: loopsOf(context, task),
@@ -484,50 +491,46 @@ function serviceParts(
   if (!service) return parts;
   if (context.isSparse && service.virtualIps.length + tasks.length === 0) return parts;
   const ready = tasks.filter(({ endpoint }) => endpoint.isReady);
-  const isLocal = ({ endpoint }: PlannedTask) => endpoint.nodeId === context.selfId;
-  const { balancing } = service;
+  const readyHere = ready.filter(({ endpoint }) => endpoint.nodeId === context.selfId);
+  const { balancing, subset } = service;
   const hasAffinity = balancing?.hasAffinity === true;
-  /** Returns the local tasks if the service prefers local tasks and has some. Otherwise returns all the given tasks. */
-  const preferLocal = (subset: readonly PlannedTask[]) => {
-    const local = balancing?.isLocalFirst ? subset.filter(isLocal) : [];
-    return local.length > 0 ? local : subset;
+  const prefersLocal = balancing?.isLocalFirst === true && readyHere.length > 0;
+  /** Chooses the targets. The service's remaining tasks get no new connections but keep their existing ones. */
+  const spread = (addressOf: (task: PlannedTask) => string | undefined, isLocal: boolean) => {
+    const addressesOf = (some: readonly PlannedTask[]) =>
+      some.map(addressOf).filter((address) => address !== undefined);
+    const targets = uniqueAddresses(
+      isLocal ? addressesOf(readyHere) : subsetOf(addressesOf(ready), subset, context.rank),
+    );
+    const isListed = subset === undefined || context.needsUnready;
+    return {
+      targets,
+      unready: isListed ? without(uniqueAddresses(addressesOf(tasks)), targets) : [],
+    };
   };
   for (const virtualIp of service.mode === "vip" ? service.virtualIps : []) {
     const network = context.networkById.get(virtualIp.networkId);
     const bridge = context.bridges.get(virtualIp.networkId);
     if (!network || bridge === undefined || !context.isAddress(virtualIp.address)) continue;
-    const networkAddressesOf = (subset: readonly PlannedTask[]) =>
-      uniqueAddresses(
-        subset.flatMap(({ endpoint }) =>
-          endpoint.addresses
-            .filter((attachment) => attachment.networkId === network.id)
-            .map((attachment) => attachment.address),
-        ),
-      );
-    const targets = networkAddressesOf(preferLocal(ready));
+    const addressOf = ({ endpoint }: PlannedTask) =>
+      endpoint.addresses.find(({ networkId }) => networkId === network.id)?.address;
     parts.virtualIps.push({
       serviceId,
       bridge,
       address: virtualIp.address,
       hasAffinity,
       chain: `vip_${chainNamePart(serviceId)}_${bridge}`,
-      targets,
-      // The service's remaining tasks get no new connections but keep their existing ones.
-      unready: without(networkAddressesOf(tasks), targets),
+      ...spread(addressOf, prefersLocal),
     });
   }
-  const addressesOf = (subset: readonly PlannedTask[]) =>
-    uniqueAddresses(subset.flatMap(({ published }) => published ?? []));
+  const publishedAddressOf = ({ published }: PlannedTask) => published;
+  let shared: ReturnType<typeof spread> | undefined;
   for (const { publish, ...port } of context.publishedOf.get(serviceId) ?? []) {
-    const targets = addressesOf(publish === "local" ? ready.filter(isLocal) : preferLocal(ready));
-    parts.ports.push({
-      serviceId,
-      ...port,
-      hasAffinity,
-      isSnat: publish === "snat",
-      targets,
-      unready: without(addressesOf(tasks), targets),
-    });
+    const chosen =
+      publish === "local"
+        ? spread(publishedAddressOf, true)
+        : (shared ??= spread(publishedAddressOf, prefersLocal));
+    parts.ports.push({ serviceId, ...port, hasAffinity, isSnat: publish === "snat", ...chosen });
   }
   return parts;
 }

@@ -6,6 +6,7 @@
  * 50,000 entries takes about a millisecond, so the table needs no change log.
  */
 import { isDeepStrictEqual } from "node:util";
+import type { Peer } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import type { PlanOptions } from "./plan.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
@@ -15,15 +16,12 @@ import type { MeshTable } from "../../endpoints/table.ts";
  * full recomputation.
  */
 export type PlanInputs = Pick<MeshTable, "settings" | "keys"> & {
-  /** The peer and network objects of the endpoint table, kept for comparison by identity. */
-  entries: unknown[];
+  /** The objects of the endpoint table, kept for comparison by identity. */
+  peers: Peer[];
+  networks: unknown[];
   presentNetworkIds: ReadonlySet<NetworkId>;
   options: PlanOptions;
 };
-
-function inputEntries({ peers, networks }: MeshTable): unknown[] {
-  return [...peers.values(), ...networks.values()];
-}
 
 /** Takes a snapshot of the inputs for `isSameInputs`. */
 export function snapshotInputs(
@@ -34,7 +32,8 @@ export function snapshotInputs(
   return {
     settings: table.settings,
     keys: table.keys,
-    entries: inputEntries(table),
+    peers: [...table.peers.values()],
+    networks: [...table.networks.values()],
     presentNetworkIds: new Set(presentNetworkIds),
     options: structuredClone(options),
   };
@@ -47,15 +46,21 @@ export function isSameInputs(
   presentNetworkIds: ReadonlySet<NetworkId>,
   options: PlanOptions,
 ): boolean {
-  const entries = inputEntries(table);
   return (
     previous.settings === table.settings &&
     previous.keys === table.keys &&
-    previous.entries.length === entries.length &&
-    entries.every((entry, index) => entry === previous.entries[index]) &&
+    previous.peers.length === table.peers.size &&
+    table.peers.values().every((peer, index) => isSamePeer(previous.peers[index], peer)) &&
+    previous.networks.length === table.networks.size &&
+    table.networks.values().every((network, index) => network === previous.networks[index]) &&
     isDeepStrictEqual(previous.presentNetworkIds, presentNetworkIds) &&
     isDeepStrictEqual(previous.options, options)
   );
+}
+
+/** Ignores `isDown`, which changes often in a large cluster and affects only the subsets of large services. */
+function isSamePeer(a: Peer | undefined, b: Peer): boolean {
+  return a === b || isDeepStrictEqual({ ...a, isDown: true }, { ...b, isDown: true });
 }
 
 /** A snapshot of a map's keys and values, in insertion order. */

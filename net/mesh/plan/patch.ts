@@ -4,7 +4,7 @@
  * The result must equal a full recomputation (`plan.ts`). If a change cannot be applied incrementally, the caller
  * recomputes the plan from scratch.
  */
-import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
+import type { EndpointEntry, Peer, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import type { FilterPlan, Ipv6Plan, MeshPlan, MeshRoute } from "./plan.ts";
 import { choosePorts, portKey } from "./choices.ts";
@@ -23,11 +23,13 @@ import {
   type EntrySnapshot,
   snapshotEntries,
 } from "./memory.ts";
+import { rankOf } from "../../endpoints/subset.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 /** The desired networking state (`plan`), with the bookkeeping needed to update it incrementally. */
 export type PlanState = {
   inputs: PlanInputs;
+  self: Peer;
   services: EntrySnapshot<ServiceEntry>;
   endpoints: EntrySnapshot<EndpointEntry>;
   /** Published ports of all services. */
@@ -73,9 +75,12 @@ const CHANGES_MAX = 1_000;
 export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefined {
   const services = changedEntries(last.services, table.services);
   const endpoints = changedEntries(last.endpoints, table.endpoints);
-  if (services.length + endpoints.length === 0) return last;
-  const context = contextAfter(last, services);
-  if (!context) return undefined;
+  const rank = rankOf(last.self, table.peers.values());
+  const isSameRank = Bun.deepEquals(rank, last.ipv4.context.rank);
+  if (services.length + endpoints.length === 0 && isSameRank) return last;
+  const withServices = contextAfter(last, services);
+  if (!withServices) return undefined;
+  const context = isSameRank ? withServices : { ...withServices, rank };
   const tasks: TaskChange[] = endpoints.map(({ key, before, after }) => ({
     key,
     before: before && last.inIpv4(key, before),
@@ -101,7 +106,9 @@ export function patchPlan(last: PlanState, table: MeshTable): PlanState | undefi
         after: after && last.inIpv6(after),
       })),
       context:
-        services.length === 0 ? last.ipv6.context : contextInIpv6(last.ipv6.context, context),
+        context === last.ipv4.context
+          ? last.ipv6.context
+          : contextInIpv6(last.ipv6.context, context),
     });
   if (!ipv4 || (last.ipv6 && !ipv6)) return undefined;
   return {
@@ -151,14 +158,14 @@ function contextAfter(
 }
 
 /**
- * Returns a copy of the IPv6 context with the services and published ports of the IPv4 context. Virtual IPs are
- * converted to IPv6.
+ * Returns a copy of the IPv6 context with the services, published ports and rank of the IPv4 context. Virtual IPs
+ * are converted to IPv6.
  */
 function contextInIpv6(
   context6: FamilyContext,
-  { services, publishedOf }: Pick<FamilyContext, "services" | "publishedOf">,
+  { services, publishedOf, rank }: FamilyContext,
 ): FamilyContext {
-  return { ...context6, services: servicesInIpv6(services), publishedOf };
+  return { ...context6, services: servicesInIpv6(services), publishedOf, rank };
 }
 
 /**

@@ -65,6 +65,7 @@ import {
 } from "./node-plan.ts";
 import { type NatTunnelPlan, planNatTunnel } from "./nat-tunnel-plan.ts";
 import { type FixedPlan, patchPlan, type PlanState, withLists } from "./patch.ts";
+import { type NodeRank, rankOf } from "../../endpoints/subset.ts";
 import type { MeshTable } from "../../endpoints/table.ts";
 
 export type PlanOptions = {
@@ -82,6 +83,11 @@ export type PlanOptions = {
    * link-scope route. @default false
    */
   hasLocalVirtualIps?: boolean;
+  /**
+   * True if the backend drops the connections of tasks that it does not list, as IPVS does. Otherwise `unready` is left
+   * empty for large services, because sorting it would dominate the cost of a change. @default false
+   */
+  needsUnready?: boolean;
   /** Additional sysctls that the backend needs. @default none */
   sysctls?: readonly MeshSysctl[];
   /** False if the kernel has no IPv6. Networks are then IPv4-only on this node. @default true */
@@ -260,8 +266,8 @@ export type MeshPlan = {
   /** The NAT tunnel's configuration. Set if any peer is reached through the tunnel. */
   passage?: NatTunnelPlan;
   /**
-   * Every task address in the cluster, as `address@nodeId@taskId`. When an entry disappears, the conntrack entries for
-   * that address must be deleted.
+   * Every task address in the cluster, as `address@nodeId@owner` (`legs.ts`). When an address changes its owner, its
+   * conntrack entries must be deleted.
    */
   legs: string[];
   /** The addresses of this node's ready tasks. */
@@ -308,6 +314,7 @@ export function planMesh(
 /** The valid, conflict-free entries of the endpoint table, from which both the IPv4 and the IPv6 state are computed. */
 type Choices = {
   self: Peer;
+  rank: NodeRank;
   peers: Peer[];
   networks: OverlayNetwork[];
   presentIds: ReadonlySet<NetworkId>;
@@ -377,9 +384,11 @@ function planAll(
     meshAddress,
   }));
   const meshAddresses = uniqueAddresses([self, ...peers].map(({ meshAddress }) => meshAddress));
+  const rank = rankOf(self, table.peers.values());
   const ipv4 = planFamily(
     {
       selfId: self.nodeId,
+      rank,
       source: self.meshAddress,
       hopOf: new Map(hops.map((hop) => [hop.nodeId, hop])),
       networkById,
@@ -396,6 +405,7 @@ function planAll(
       publishedOf,
       isSparse: false,
       hasLocalVirtualIps: options.hasLocalVirtualIps === true,
+      needsUnready: options.needsUnready === true,
       isAddress: isIpv4,
     },
     tasks,
@@ -411,6 +421,7 @@ function planAll(
   const ipv6 = planIpv6(
     {
       self,
+      rank,
       peers,
       networks,
       presentIds,
@@ -455,6 +466,7 @@ function planAll(
   };
   return {
     inputs: snapshotInputs(table, presentNetworkIds, options),
+    self,
     services: snapshotEntries(table.services),
     endpoints: snapshotEntries(table.endpoints),
     portsTaken,
@@ -608,6 +620,7 @@ function planIpv6(
   const state = planFamily(
     {
       selfId: self.nodeId,
+      rank: choices.rank,
       source,
       hopOf: new Map(hops.map((hop) => [hop.nodeId, hop])),
       networkById,
@@ -624,6 +637,7 @@ function planIpv6(
       publishedOf: choices.publishedOf,
       isSparse: true,
       hasLocalVirtualIps: options.hasLocalVirtualIps === true,
+      needsUnready: options.needsUnready === true,
       isAddress: isIpv6,
     },
     tasks.flatMap((task) => view(task) ?? []),

@@ -307,13 +307,14 @@ describe("diffAssignments()", () => {
     ]);
   });
 
-  test("does not resend a peer when its node's status changes", () => {
+  test("resends a peer when its node goes down, but not for other status changes", () => {
     const rows = world();
-    const status = { state: "down", message: "", addr: "" } as const;
-    expect(after(rows, { type: "update", table: "node", id: "n2", set: { status } })).toEqual({
-      put: [],
-      removed: [],
-    });
+    const changeTo = (state: "unknown" | "down") => {
+      const status = { state, message: "", addr: "" };
+      return after(rows, { type: "update", table: "node", id: "n2", set: { status } });
+    };
+    expect(changeTo("unknown")).toEqual({ put: [], removed: [] });
+    expect(changeTo("down")).toEqual({ put: ["peer/n2"], removed: [] });
   });
 
   test("returns a diff that turns the first set into the second", () => {

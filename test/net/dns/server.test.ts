@@ -5,6 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import dnsPacket from "dns-packet";
 import { nameTable } from "../../../net/endpoints/name-table.ts";
+import type { FindTasks } from "../../../net/dns/name-cache.ts";
 import { type DnsServer, startDnsServer } from "../../../net/dns/server.ts";
 import {
   hostResolvers,
@@ -13,7 +14,8 @@ import {
   startUpstream,
 } from "../../../net/dns/upstream.ts";
 import type { MeshTable } from "../../../net/endpoints/table.ts";
-import { labEndpoint, labTable, networkId } from "../mesh/lab-state.ts";
+import { labEndpoint, labService, labTable, networkId } from "../mesh/lab-state.ts";
+import { unnamed } from "../mesh/unnamed.ts";
 import { HANG_MS } from "../../../scripts/lab/command.ts";
 
 const HOME = "127.0.0.1";
@@ -36,6 +38,7 @@ async function until<T>(what: string, probe: () => T | undefined | false): Promi
 async function serve(
   resolvers: Resolver[] | (() => Resolver[]) = [],
   change: (table: MeshTable) => void = () => {},
+  findTasks: FindTasks = async () => undefined,
 ): Promise<{ dns: DnsServer; udp: number; tcp: number }> {
   const table = labTable(1);
   change(table);
@@ -53,6 +56,7 @@ async function serve(
   const dns = startDnsServer({
     port: 0,
     names: nameTable(table),
+    findTasks,
     resolvers: async () => (typeof resolvers === "function" ? resolvers() : resolvers),
   });
   closers.push(() => dns.stop());
@@ -148,6 +152,62 @@ const isAuthority = (packet: dnsPacket.DecodedPacket) =>
   ((packet.flags ?? 0) & dnsPacket.AUTHORITATIVE_ANSWER) !== 0;
 const isTruncated = (packet: dnsPacket.DecodedPacket) =>
   ((packet.flags ?? 0) & dnsPacket.TRUNCATED_RESPONSE) !== 0;
+
+describe("a large service", () => {
+  const TASK = `web.7.${"a".repeat(25)}`;
+  const withLarge = (count: number) => (table: MeshTable) => {
+    const service = { ...labService("web"), subset: 64, hostnames: ["w*"] };
+    table.services.set("service/service-web", service);
+    for (let place = 0; place < count; place += 1) {
+      const netA = `10.101.${1 + Math.floor(place / 250)}.${1 + (place % 250)}`;
+      const entry = unnamed(labEndpoint({ name: "", service: "web", node: 2, legs: { netA } }));
+      table.endpoints.set(`endpoint/${entry.taskId}`, entry);
+    }
+  };
+
+  test("with 30,000 tasks is truncated over UDP and sampled over TCP", async () => {
+    const { udp, tcp } = await serve([], withLarge(30_000));
+    const overUdp = await askUdp(udp, query("tasks.web", { size: 4_096 }));
+    expect([isTruncated(overUdp), overUdp.answers?.length]).toEqual([true, 74]);
+    const seen = new Set<unknown>();
+    for (const packet of await askTcp(tcp, [query("tasks.web"), query("tasks.web")])) {
+      const addresses = new Set(packet.answers?.map((one) => "data" in one && one.data));
+      expect([isTruncated(packet), addresses.size]).toEqual([false, 4_000]);
+      for (const address of addresses) seen.add(address);
+    }
+    expect(seen.size).toBeGreaterThan(7_000);
+  });
+
+  test("has its names looked up, and other names are forwarded without a lookup", async () => {
+    const upstream = await startAnswerer(HOME);
+    const asked: unknown[] = [];
+    const found = { serviceId: "service-web", name: TASK, address: "10.101.1.7" };
+    const resolvers = [{ address: HOME, port: upstream.port }];
+    const { udp, dns } = await serve(resolvers, withLarge(10), async (wanted) => {
+      asked.push(wanted);
+      return "name" in wanted && [TASK, "w7"].includes(wanted.name) ? [found] : [];
+    });
+    for (const name of [TASK, "W7", "w7.netA"]) {
+      expect((await askUdp(udp, query(name))).answers).toMatchObject([
+        { name, data: found.address },
+      ]);
+    }
+    const gone = TASK.replace("7", "8");
+    expect(code(await askUdp(udp, query(gone)))).toBe(3);
+    expect(dns.counts().forwarded).toBe(0);
+    for (const name of ["www.example.test", "printer", "wiki"]) {
+      expect(code(await askUdp(udp, query(name)))).toBe(0);
+    }
+    expect(dns.counts().forwarded).toBe(3);
+    expect(asked).toEqual([TASK, "w7", gone, "wiki"].map((name) => ({ name })));
+  });
+
+  test("gives SERVFAIL for an uncached task name while no manager responds", async () => {
+    const { udp, dns } = await serve([], withLarge(10));
+    expect(code(await askUdp(udp, query(TASK)))).toBe(2);
+    expect(dns.counts().forwarded).toBe(0);
+  });
+});
 
 describe("DNS server", () => {
   test("answers cluster names authoritatively over UDP and TCP", async () => {

@@ -8,7 +8,6 @@ import {
   changeNames,
   createNameTable,
   type NameTable,
-  nameserversOf,
   nameTable,
 } from "../../../net/endpoints/name-table.ts";
 import { emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
@@ -100,7 +99,7 @@ describe("name table", () => {
       }
       changeNames(names, changeTable(table, { isComplete: true, put: [], removed: [] }).names);
       // Removing all items leaves an empty table.
-      expect(names).toEqual(createNameTable());
+      expect({ ...names, version: 0 }).toEqual(createNameTable());
     }
   });
 
@@ -129,7 +128,7 @@ describe("name table", () => {
     const change = changeTable(table, { isComplete: false, put, removed: [] });
     expect(change.isChanged).toBeTrue();
     changeNames(names, change.names);
-    expect(nameserversOf(names, "10.101.0.9")).toEqual(["192.0.2.7"]);
+    expect(names.resolverAt.get("10.101.0.9")?.nameservers).toEqual(["192.0.2.7"]);
     // Receiving the same task again, as on a status update, changes nothing.
     expect(changeTable(table, { isComplete: false, put, removed: [] })).toEqual({
       isChanged: false,
@@ -137,6 +136,6 @@ describe("name table", () => {
     });
     const gone = changeTable(table, { isComplete: false, put: [], removed: ["task/t"] });
     changeNames(names, gone.names);
-    expect(nameserversOf(names, "10.101.0.9")).toBeUndefined();
+    expect(names.resolverAt.get("10.101.0.9")).toBeUndefined();
   });
 });

@@ -6,6 +6,7 @@ import type {
 } from "../../../core/dispatcher/assignment.ts";
 import { createReadinessOverrides } from "../../../net/endpoints/serving.ts";
 import { applyAssignments, emptyTable } from "../../../net/endpoints/table.ts";
+import { unnamed } from "../mesh/unnamed.ts";
 
 const endpoint = (taskId: string, nodeId: string, isReady = true): EndpointEntry => ({
   taskId,
@@ -32,6 +33,8 @@ function aTable(...endpoints: EndpointEntry[]) {
   return {
     take: (nodeId: string, taskIds: string[] | "silent", awaitingIds: string[] = []) =>
       change(words.record(table, { nodeId, taskIds, awaitingIds })),
+    takeAddresses: (nodeId: string, ready: string[], awaiting: string[] = []) =>
+      change(words.record(table, { nodeId, taskIds: ["id"], addresses: { ready, awaiting } })),
     awaiting: () =>
       [...table.endpoints.values()].flatMap((one) => (one.isAwaitingPorts ? [one.taskId] : [])),
     managersTell: (entries: EndpointEntry[], isComplete = false) =>
@@ -178,4 +181,31 @@ test("an unreachable node's tasks are used only while the service has no other r
   expect(table.ready()).toEqual(["b2"]);
   table.end();
   expect(table.ready()).toEqual(["a1", "b1"]);
+});
+
+describe("unnamed endpoints", () => {
+  const at = (address: string, nodeId: string, isReady = true) =>
+    unnamed({ ...endpoint("web", nodeId, isReady), addresses: [{ networkId: "n", address }] });
+  const three = () => aTable(at("10.0.0.1", "b"), at("10.0.0.2", "b"), at("10.0.0.3", "b", false));
+
+  test("are matched by address", () => {
+    const table = three();
+    table.takeAddresses("b", ["10.0.0.3"], ["10.0.0.2"]);
+    expect([table.ready(), table.awaiting()]).toEqual([["10.0.0.3@n"], ["10.0.0.2@n"]]);
+  });
+
+  test("keep their readiness if an older node reports task IDs, unless it has no ready task", () => {
+    const table = three();
+    table.take("b", ["id"]);
+    expect(table.ready()).toEqual(["10.0.0.1@n", "10.0.0.2@n"]);
+    table.take("b", []);
+    expect(table.ready()).toEqual([]);
+  });
+
+  test("do not pass a report on to another node's task with the same address", () => {
+    const table = three();
+    table.takeAddresses("b", ["10.0.0.1"]);
+    table.managersTell([at("10.0.0.1", "c", false)], true);
+    expect(table.ready()).toEqual([]);
+  });
 });

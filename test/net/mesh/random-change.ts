@@ -10,7 +10,7 @@ import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import type { PlanOptions } from "../../../net/mesh/plan/plan.ts";
 import { applyAssignments, emptyTable, type MeshTable } from "../../../net/endpoints/table.ts";
 import { labItems6, labNetwork6 } from "./ipv6-lab.ts";
-import { networkId, NODE_ID } from "./lab-state.ts";
+import { labEndpoint, networkId, NODE_ID } from "./lab-state.ts";
 import { seededRandom } from "./random-plan.ts";
 
 export type ChangingTable = {
@@ -34,6 +34,21 @@ export function changingTable(seed: number): ChangingTable {
   };
   const table = emptyTable();
   applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
+  // Give one service enough tasks for a subset.
+  const web = table.services.get("service/service-web");
+  if (web && seed % 2 === 0) {
+    table.services.set("service/service-web", { ...web, subset: 2 });
+    for (let host = 1; host <= 12; host += 1) {
+      const legs = { netA: `10.101.1.${host}` };
+      const entry = labEndpoint({
+        name: `more${host}`,
+        service: "web",
+        node: 1 + (host % 3),
+        legs,
+      });
+      table.endpoints.set(`endpoint/${entry.taskId}`, { ...entry, name: "", isUnnamed: true });
+    }
+  }
   const networks = new Map(table.networks);
   const peers = new Map(table.peers);
   /** The probability of choosing an address or port that is already taken. */
@@ -109,6 +124,7 @@ export function changingTable(seed: number): ChangingTable {
       const route = { host: "a.test", path: "/", port: 80, protocol: "http", tls: "off" } as const;
       putService(routes ? rest : { ...rest, ports: [], routes: [route] });
     } else if (what < 0.25) putService({ ...entry, ports: somePorts() });
+    else if (what < 0.35) putService({ ...entry, subset: 1 + below(8) });
     else if (what < 0.5) putService({ ...entry, balancing: someBalancing() });
     else if (what < 0.6) table.services.delete(`service/${entry.serviceId}`);
     else if (what < 0.7) putService({ ...entry, virtualIps: someLegs() });
@@ -159,7 +175,7 @@ export function changingTable(seed: number): ChangingTable {
       { canEncrypt: options.canEncrypt !== true },
       { devices: new Set(bridges.filter(() => random() < 0.6)) },
       { hasIpv6: random() < 0.8 },
-      { hasLocalVirtualIps: random() < 0.5 },
+      { hasLocalVirtualIps: random() < 0.5, needsUnready: random() < 0.5 },
       { balance: random() < 0.5 ? "random" : "increment" },
       { underlayMtu: random() < 0.5 ? 1_500 : 9_000 },
     ];
@@ -187,6 +203,9 @@ export function changingTable(seed: number): ChangingTable {
         }
       } else if (what < 0.17) {
         state.present = new Set(NETWORKS.filter(() => random() < 0.5).map(networkId));
+      } else if (what > 0.85) {
+        const [key, { isDown, ...peer }] = pick([...table.peers]);
+        table.peers.set(key, isDown ? peer : { ...peer, isDown: true });
       } else if (what < 0.2) {
         // Simulate a full resync after a reconnect, which replaces every object.
         applyAssignments(table, { isComplete: true, put: labItems6(1), removed: [] });
