@@ -16,6 +16,7 @@ const VERSION = 1;
 const SALT_BYTES = 16;
 const COUNTER_BYTES = 8;
 const HEADER_BYTES = 1 + SALT_BYTES + COUNTER_BYTES;
+const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 const KEY_BYTES = 32;
 /**
@@ -23,6 +24,11 @@ const KEY_BYTES = 32;
  * as long as data encrypted with it is stored.
  */
 const SALTS_MAX = 256;
+/** Most rows fit in this reused buffer. Allocating buffers would cost more than the encryption. */
+const SCRATCH_BYTES = 16 * 1024;
+/** The maximum number of cached name hashes. An object keeps its name through most updates. */
+const TOKENS_MAX = 10_000;
+const TOKEN_NAME_LENGTH_MAX = 128;
 /** The prefix of encrypted text. Plaintext values are JSON, which never starts with it. */
 const TEXT_PREFIX = FORMAT_MARKERS.sealedRow;
 
@@ -57,6 +63,10 @@ export function createRowSealer(key: Uint8Array): RowSealer {
   const ownSalt = randomBytes(SALT_BYTES);
   const ownKey = derive(ownSalt, KDF_LABELS.storageRows);
   const keysBySalt = new Map<string, Uint8Array>([[ownSalt.toString("hex"), ownKey]]);
+  const ownHeader = Buffer.concat([Uint8Array.of(VERSION), ownSalt, new Uint8Array(COUNTER_BYTES)]);
+  const ownNonce = Buffer.alloc(NONCE_BYTES);
+  const scratch = Buffer.allocUnsafeSlow(SCRATCH_BYTES);
+  const tokens = new Map<string, string>();
   let counter = 0n;
 
   const keyOf = (salt: Buffer): Uint8Array => {
@@ -69,22 +79,27 @@ export function createRowSealer(key: Uint8Array): RowSealer {
     return derived;
   };
   const nonceOf = (header: Buffer): Buffer => {
-    const nonce = Buffer.alloc(12);
-    header.copy(nonce, 4, 1 + SALT_BYTES, HEADER_BYTES);
+    const nonce = Buffer.alloc(NONCE_BYTES);
+    header.copy(nonce, NONCE_BYTES - COUNTER_BYTES, 1 + SALT_BYTES, HEADER_BYTES);
     return nonce;
+  };
+  const sealInto = (sealed: Buffer, context: string, plain: Uint8Array | string) => {
+    ownHeader.writeBigUInt64BE(counter, 1 + SALT_BYTES);
+    ownNonce.writeBigUInt64BE(counter++, NONCE_BYTES - COUNTER_BYTES);
+    const cipher = createCipheriv(CIPHER, ownKey, ownNonce);
+    cipher.setAAD(Buffer.from(context));
+    const body = typeof plain === "string" ? cipher.update(plain, "utf8") : cipher.update(plain);
+    cipher.final();
+    sealed.set(ownHeader);
+    sealed.set(body, HEADER_BYTES);
+    sealed.set(cipher.getAuthTag(), HEADER_BYTES + body.length);
   };
   const sealer: RowSealer = {
     keyId: derive(new Uint8Array(0), KDF_LABELS.storageKeyId).toString("hex").slice(0, 16),
     seal: (context, plain) => {
-      const header = Buffer.alloc(HEADER_BYTES);
-      header[0] = VERSION;
-      ownSalt.copy(header, 1);
-      header.writeBigUInt64BE(counter++, 1 + SALT_BYTES);
-      const cipher = createCipheriv(CIPHER, ownKey, nonceOf(header));
-      cipher.setAAD(Buffer.from(context));
-      const body = cipher.update(plain);
-      cipher.final();
-      return Buffer.concat([header, body, cipher.getAuthTag()]);
+      const sealed = Buffer.allocUnsafeSlow(HEADER_BYTES + plain.length + TAG_BYTES);
+      sealInto(sealed, context, plain);
+      return sealed;
     },
     open: (context, sealed) => {
       const bytes = Buffer.from(sealed.buffer, sealed.byteOffset, sealed.byteLength);
@@ -102,14 +117,26 @@ export function createRowSealer(key: Uint8Array): RowSealer {
         throw decryptionError(context, cause);
       }
     },
-    sealText: (context, text) =>
-      TEXT_PREFIX + Buffer.from(sealer.seal(context, Buffer.from(text))).toString("base64"),
+    sealText: (context, text) => {
+      const size = HEADER_BYTES + Buffer.byteLength(text) + TAG_BYTES;
+      const sealed = size <= SCRATCH_BYTES ? scratch : Buffer.allocUnsafeSlow(size);
+      sealInto(sealed, context, text);
+      return TEXT_PREFIX + sealed.toString("base64", 0, size);
+    },
     openText: (context, stored) => {
       if (!isSealedText(stored)) throw decryptionError(context);
       const sealed = Buffer.from(stored.slice(TEXT_PREFIX.length), "base64");
       return Buffer.from(sealer.open(context, sealed)).toString();
     },
-    tokenOf: (name) => createHmac("sha256", tokenKey).update(name).digest("base64url").slice(0, 22),
+    tokenOf: (name) => {
+      const cached = tokens.get(name);
+      if (cached !== undefined) return cached;
+      const token = createHmac("sha256", tokenKey).update(name).digest("base64url").slice(0, 22);
+      if (tokens.size >= TOKENS_MAX) tokens.clear();
+      // Lookups come from users, so a long name is not kept.
+      if (name.length <= TOKEN_NAME_LENGTH_MAX) tokens.set(name, token);
+      return token;
+    },
   };
   return sealer;
 }

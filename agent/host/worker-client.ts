@@ -75,8 +75,9 @@ export function workerClient<I, A, O>(worker: Worker, name: string): WorkerClien
     if ("error" in message) waiter.reject(fromErrorBody(message.error));
     else waiter.resolve(message.answer);
   };
-  worker.on("message", (message: OneOrMore<ResponseEnvelope<A, O>>) => {
-    if (Array.isArray(message)) for (const one of message) receive(one);
+  worker.on("message", (message: OneOrMore<ResponseEnvelope<A, O>> | string) => {
+    if (typeof message === "string") receive(JSON.parse(message) as { output: O });
+    else if (Array.isArray(message)) for (const one of message) receive(one);
     else receive(message);
   });
   worker.on("error", (error: Error) => {

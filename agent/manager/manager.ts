@@ -15,6 +15,7 @@ import type { Proposal, StoreAction } from "../../core/store/action.ts";
 import { clusterLevel, FIRST_LEVEL, outdatedBinaryError } from "../../core/store/levels.ts";
 import { PLAINTEXT_ROWS, sealedRows } from "../../core/store/sqlite-row-form.ts";
 import { openStateReader, type StateReader } from "../../core/store/sqlite-store.ts";
+import { createUnwrittenChanges } from "../../core/store/unwritten-changes.ts";
 import type { ClusterView } from "../../core/store/view.ts";
 import {
   type ConsensusResponse,
@@ -218,6 +219,7 @@ export async function startManagerWithWorkers(
   const { consensus, state } = workers;
   /** The main thread's reader of the state database. Undefined during startup and after `stop`. */
   let reader: StateReader | undefined;
+  const unwritten = createUnwrittenChanges();
   const readIfOpen = <T>(read: (view: ClusterView) => T) => reader?.read(read);
   const membership = createMembershipStatus({
     nodeId,
@@ -262,6 +264,7 @@ export async function startManagerWithWorkers(
       membership.withdraw(outdatedBinaryError(output.level));
       return;
     }
+    if (output.type === "applied" || output.type === "restored") unwritten.take(output);
     applied.take(output);
     const isClusterChanged =
       output.type === "restored" ||
@@ -279,7 +282,11 @@ export async function startManagerWithWorkers(
   const sendManagerList = () =>
     consensus.notify({ type: "named", managers: options.namedManagers() });
   sendManagerList();
-  const stateReader = workers.openReader();
+  const file = workers.openReader();
+  const stateReader: StateReader = {
+    read: (read) => file.read((view) => read(unwritten.over(view))),
+    close: file.close,
+  };
   reader = stateReader;
   clusterChanged();
   let isStopping = false;

@@ -8,11 +8,10 @@ import { chooseMeshIdentities } from "../allocator/node-index.ts";
 import { assert, unreachable } from "../assert.ts";
 import { createRecentChanges, type RecentChanges } from "../dispatcher/recent.ts";
 import { ClusterError } from "../errors.ts";
-import type { RaftIndex } from "../ids.ts";
 import type { Random } from "../random.ts";
 import { clusterLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
-import type { AppliedBatch, Entry, StateStore } from "../store/sqlite-store.ts";
+import type { Entry, StateStore } from "../store/sqlite-store.ts";
 import type {
   ConsensusToState,
   StateResponse,
@@ -20,7 +19,7 @@ import type {
   StateOutput,
   StateToConsensus,
 } from "../threads/protocol.ts";
-import { publishedChanges } from "./published-changes.ts";
+import { createPublisher, type Publisher } from "./publisher.ts";
 import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
 
 /**
@@ -28,20 +27,6 @@ import { type Leader, type LeaderTime, startLeader } from "./worker-leader.ts";
  * split into several transactions.
  */
 const ENTRIES_PER_TRANSACTION_MAX = 1_000;
-/**
- * The index of the last applied entry is reported to the Raft thread at this interval, or after APPLIED_REPORT_ENTRIES
- * entries. Reports are batched because each one wakes that thread. The delay is harmless, because Raft needs the index
- * only to compact its log and to limit its backlog, which may be much larger than one batch.
- */
-const APPLIED_REPORT_MS = 20;
-const APPLIED_REPORT_ENTRIES = 1_000;
-/**
- * state.db is written at this interval, or after PERSIST_ENTRIES entries. It is written immediately if a request is
- * waiting. Batching saves writes, because a task changes four times before it runs, and a thousand tasks may start at
- * once.
- */
-const PERSIST_MS = 50;
-const PERSIST_ENTRIES = 1_000;
 
 export type LoopStore = Omit<StateStore, "applyEntries">;
 
@@ -72,13 +57,13 @@ export type StateLoop = {
 type LoopInput = Exclude<StateInput, { type: "init" }>;
 
 type Loop = StateLoopDeps & {
-  publisher: ReturnType<typeof createPublisher>;
+  publisher: Publisher;
   recent: RecentChanges;
   leader: Leader | undefined;
   leaderTerm: number;
   /**
-   * True while a request on the main thread is waiting for a log entry to be applied. Entries are then written to
-   * state.db immediately instead of being batched.
+   * True while a request on the main thread is waiting for a log entry to be applied. Entries are then reported
+   * immediately instead of being batched.
    */
   isAwaited: boolean;
   /** How far this host's clock is ahead of the clocks of most managers. */
@@ -157,7 +142,7 @@ function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMai
       return undefined;
     case "awaited":
       loop.isAwaited = input.isAwaited;
-      if (loop.isAwaited) loop.publisher.flush();
+      if (loop.isAwaited) loop.publisher.publish();
       return undefined;
     case "report-status":
       return requireLeader(loop)
@@ -267,67 +252,4 @@ function stopLeading(loop: Loop): void {
 function requireLeader({ leader }: Loop): Leader {
   if (leader) return leader;
   throw new ClusterError("not-leader", "This manager is not the leader");
-}
-
-/**
- * Writes applied Raft entries to state.db in batches. The other threads are notified only after the write, because the
- * main thread reads the state from that file.
- */
-function createPublisher({ store, time, toMain, toConsensus }: StateLoopDeps) {
-  let pending: AppliedBatch = { outcomes: [], changes: [] };
-  let publishedIndex: RaftIndex = store.appliedIndex;
-  let cancelFlush: (() => void) | undefined;
-  let reported = { index: 0, atMs: Number.NEGATIVE_INFINITY };
-  let cancelReport: (() => void) | undefined;
-
-  const reportApplied = () => {
-    const waitMs = reported.atMs + APPLIED_REPORT_MS - time.monotonicMs();
-    if (waitMs > 0 && publishedIndex - reported.index < APPLIED_REPORT_ENTRIES) {
-      cancelReport ??= time.after(waitMs, () => {
-        cancelReport = undefined;
-        reportApplied();
-      });
-      return;
-    }
-    cancelReport?.();
-    cancelReport = undefined;
-    reported = { index: publishedIndex, atMs: time.monotonicMs() };
-    toConsensus({ type: "applied", index: publishedIndex });
-  };
-
-  const flush = () => {
-    cancelFlush?.();
-    cancelFlush = undefined;
-    if (store.appliedIndex === publishedIndex) return;
-    store.persist();
-    publishedIndex = store.appliedIndex;
-    toMain({
-      type: "applied",
-      index: publishedIndex,
-      ...pending,
-      ...publishedChanges(pending.changes),
-    });
-    pending = { outcomes: [], changes: [] };
-    reportApplied();
-  };
-
-  return {
-    flush,
-    add: (batch: AppliedBatch, isUrgent: boolean) => {
-      for (const outcome of batch.outcomes) pending.outcomes.push(outcome);
-      for (const change of batch.changes) pending.changes.push(change);
-      if (isUrgent || store.appliedIndex - publishedIndex >= PERSIST_ENTRIES) flush();
-      else cancelFlush ??= time.after(PERSIST_MS, flush);
-    },
-    /** Announces that a snapshot has replaced the state. */
-    restored: () => {
-      publishedIndex = store.appliedIndex;
-      toMain({ type: "restored", index: publishedIndex });
-      toConsensus({ type: "applied", index: publishedIndex });
-    },
-    stop: () => {
-      cancelReport?.();
-      cancelFlush?.();
-    },
-  };
 }

@@ -69,7 +69,11 @@ export function startStateWorker(planners: readonly Planner[] = PLANNERS): void 
       planners,
       random: SYSTEM_RANDOM,
       time: SYSTEM_TIME,
-      toMain: (output) => server.notify(output),
+      toMain: (output) => {
+        // Stored objects are JSON, but the list of changed tasks is a Map.
+        if (output.type === "applied" && !output.tasks) server.notifyAsJson(output);
+        else server.notify(output);
+      },
       toConsensus: (message, transfer = []) => port.postMessage(message, transfer),
       exit,
     });

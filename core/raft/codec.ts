@@ -37,9 +37,9 @@ const ENTRIES_MAX = 1_000_000;
 
 /** Encodes the messages for one peer as a single frame. */
 export function encodeFrame(messages: readonly Message[]): Uint8Array {
-  const out = newWriter(64 * messages.length + 64);
+  const { frame: out, message: body } = scratch;
+  out.length = 0;
   writeByte(out, CODEC_VERSION);
-  const body = newWriter(256);
   for (const message of messages) {
     body.length = 0;
     writeMessage(body, message);
@@ -48,8 +48,15 @@ export function encodeFrame(messages: readonly Message[]): Uint8Array {
     writeNumber(out, crc32(bytes));
     writeRaw(out, bytes);
   }
-  return out.bytes.slice(0, out.length);
+  const frame = out.bytes.slice(0, out.length);
+  if (out.bytes.length > SCRATCH_BYTES_MAX) scratch = newScratch();
+  return frame;
 }
+
+/** The encoder's buffers are reused, because growing new ones for each frame would copy it several times. */
+const newScratch = () => ({ frame: newWriter(1_024), message: newWriter(1_024) });
+const SCRATCH_BYTES_MAX = 512 * 1024;
+let scratch = newScratch();
 
 /** Decodes a frame. Messages that are corrupt or of an unknown type are skipped and counted. */
 export function decodeFrame(frame: Uint8Array): { messages: Message[]; damagedCount: number } {
@@ -241,8 +248,8 @@ function readEntries(input: Reader, previousIndex: number): Entry[] {
     const type = readByte(input) === 0 ? "normal" : "configuration";
     const bytes = readBytes(input);
     if (type === "configuration") decodeConfiguration(bytes); // Validate now, before the entry is logged.
-    // Copy the bytes, so that a long-lived entry does not keep the whole frame in memory.
-    const data = bytes.length === 0 ? NO_BYTES : bytes.slice();
+    // The entries share the frame's memory. They make up nearly all of it, and are compacted together.
+    const data = bytes.length === 0 ? NO_BYTES : bytes;
     entries.push({ index: previousIndex + i, term, type, data });
   }
   return entries;

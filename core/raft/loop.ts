@@ -38,7 +38,7 @@ const GROUP_COMMIT_MS = 5;
 /** How long the leader waits for an append to carry a commit index that no follower is waiting for. */
 const COMMIT_NOTICE_MS = 20;
 /** A follower holds committed entries for this long, or until it has APPLY_ENTRIES of them. */
-const APPLY_DELAY_MS = 25;
+const APPLY_DELAY_MS = 40;
 const APPLY_ENTRIES = 1_000;
 
 export type ConsensusLoopDeps = {

@@ -540,12 +540,13 @@ function writeEntries(
 
 /** Checksums an entry's index, term and type as well as its data, so that a misplaced entry is detected. */
 function entryChecksum(index: RaftIndex, term: number, type: number, data: Uint8Array): number {
-  const head = new DataView(new ArrayBuffer(17));
-  head.setFloat64(0, index);
-  head.setFloat64(8, term);
-  head.setUint8(16, type);
-  return crc32(data, crc32(new Uint8Array(head.buffer)));
+  entryHeadView.setFloat64(0, index);
+  entryHeadView.setFloat64(8, term);
+  entryHeadView.setUint8(16, type);
+  return crc32(data, crc32(entryHead));
 }
+const entryHead = new Uint8Array(17);
+const entryHeadView = new DataView(entryHead.buffer);
 
 // ---- reading ------------------------------------------------------------------------------------
 

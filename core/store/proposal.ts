@@ -4,11 +4,14 @@ import type { Proposal } from "./action.ts";
 /** The maximum size of a proposal. It matches Docker Swarm's gRPC message limit of 4 MiB. */
 export const PROPOSAL_BYTES_MAX = 4 * 1024 * 1024;
 
+const encoder = new TextEncoder();
+const decoder = new TextDecoder();
+
 /** Encodes a proposal as JSON, which Bun reads and writes 2 to 4 times as fast as msgpack. */
 export function encodeProposal(proposal: Proposal): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(proposal));
+  return encoder.encode(JSON.stringify(proposal));
 }
 export function decodeProposal(data: Uint8Array): Proposal {
   // The cast is safe: encodeProposal wrote these bytes on some replica, and the log's checksum has verified them.
-  return JSON.parse(new TextDecoder().decode(data)) as Proposal;
+  return JSON.parse(decoder.decode(data)) as Proposal;
 }

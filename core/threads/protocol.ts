@@ -202,8 +202,8 @@ export type RaftTransportEvents = {
 };
 
 /**
- * Tells a worker whether a request is waiting for a log entry to be applied. While one is waiting, the workers pass on,
- * write and report entries immediately. Otherwise they batch them for a few milliseconds.
+ * Tells a worker whether a request is waiting for a log entry to be applied. While one is waiting, the workers pass on
+ * and report entries immediately. Otherwise they batch them for a few milliseconds.
  */
 export type RequestWaiting = { type: "awaited"; isAwaited: boolean };
 
@@ -338,12 +338,14 @@ export type ChangedTasks = {
 
 export type StateOutput =
   /**
-   * Reports that entries up to `index` were written to state.db. `outcomes` has the result of every proposal among
+   * Reports that entries up to `index` were applied and can be read. `outcomes` has the result of every proposal among
    * them, whichever manager proposed it.
    */
   | {
       type: "applied";
       index: RaftIndex;
+      /** The last entry in state.db, if that is before `index` (store/unwritten-changes.ts). */
+      writtenIndex?: RaftIndex;
       outcomes: { proposalId: string; outcome: Outcome }[];
       /** Omits routine changes of tasks, and the content of configs and secrets (leader/published-changes.ts). */
       changes: Change[];

@@ -21,6 +21,8 @@ export type OneOrMore<E> = E | E[];
 export type WorkerServer<O> = {
   /** Sends a notification. The buffers in `transfer` are moved instead of copied. */
   notify(output: O, transfer?: ArrayBuffer[]): void;
+  /** Sends a notification that consists only of JSON values. As text, it is copied in less than half the time. */
+  notifyAsJson(output: O): void;
   /** Exits the thread with code 0, after the responses already posted. */
   exit(): void;
 };
@@ -83,6 +85,10 @@ export function serveWorker<I, A, O>(handle: WorkerHandler<I, A>): WorkerServer<
     notify: (output, transfer) => {
       outgoing.push({ output });
       flush(transfer);
+    },
+    notifyAsJson: (output) => {
+      flush();
+      parent.postMessage(JSON.stringify({ output }));
     },
     exit: () => {
       parent.close();

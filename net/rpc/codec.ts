@@ -169,6 +169,8 @@ const encodedNotes = new WeakMap<object, Uint8Array>();
  * body afterwards.
  */
 export function encodeNote(note: string, body: object): Uint8Array {
+  if (note === "raft" && "data" in body && body.data instanceof Uint8Array)
+    return encodeRaftNote(body.data);
   const cached = encodedNotes.get(body);
   if (cached) return cached;
   const payload = encodeMessage({ kind: "note", note, body });
@@ -176,6 +178,42 @@ export function encodeNote(note: string, body: object): Uint8Array {
   return payload;
 }
 const BROADCAST_NOTE = "shared";
+
+/**
+ * The MessagePack encoding of `[note, "raft", { data }]` up to the length of `data`, a bin32. Raft messages are on the
+ * path of every write, so they bypass the general encoder and decoder. Source: MessagePack specification.
+ */
+const RAFT_HEAD = Buffer.from([
+  0x93,
+  KIND_NUMBERS.note,
+  0xa4,
+  ...Buffer.from("raft"),
+  0x81,
+  0xa4,
+  ...Buffer.from("data"),
+  0xc6,
+]);
+const RAFT_DATA_AT = RAFT_HEAD.length + 4;
+
+function encodeRaftNote(data: Uint8Array): Uint8Array {
+  const payload = Buffer.allocUnsafe(RAFT_DATA_AT + data.length);
+  payload.set(RAFT_HEAD);
+  payload.writeUInt32BE(data.length, RAFT_HEAD.length);
+  payload.set(data, RAFT_DATA_AT);
+  return payload;
+}
+
+/** Returns a copy of the data of a note from `encodeRaftNote`, or undefined for any other payload. */
+function decodeRaftNote(payload: Uint8Array): Uint8Array | undefined {
+  let length = 0;
+  for (let at = 0; at < RAFT_DATA_AT; at++) {
+    if (at >= RAFT_HEAD.length) length = length * 256 + (payload[at] ?? 0);
+    else if (payload[at] !== RAFT_HEAD[at]) return undefined;
+  }
+  return length === payload.length - RAFT_DATA_AT
+    ? new Uint8Array(payload.subarray(RAFT_DATA_AT))
+    : undefined;
+}
 
 /**
  * Decodes a message, or returns undefined if the bytes are invalid. Never throws. Parameters larger than
@@ -197,6 +235,8 @@ function readMessage(
   payload: Uint8Array,
   paramsBytesMax: (method: string) => number,
 ): RpcMessage | OversizedRequest | undefined {
+  const data = decodeRaftNote(payload);
+  if (data) return { kind: "note", note: "raft", body: { data } };
   const parts: unknown = packr.unpack(payload);
   if (!Array.isArray(parts)) return undefined;
   const [kindNumber, first, second, third, fourth] = parts as unknown[];

@@ -16,9 +16,8 @@ export function encodeFrameHead(payloadBytes: number): Uint8Array {
     payloadBytes <= FRAME_BYTES_MAX,
     `An RPC frame of ${payloadBytes} bytes exceeds the size limit`,
   );
-  const header = new Uint8Array(FRAME_HEAD_BYTES);
-  new DataView(header.buffer).setUint32(0, payloadBytes);
-  return header;
+  // A DataView would force the runtime to allocate an ArrayBuffer for each frame. The array keeps each value's low byte.
+  return Uint8Array.of(payloadBytes >>> 24, payloadBytes >>> 16, payloadBytes >>> 8, payloadBytes);
 }
 
 export type FrameDecoder = {
@@ -53,13 +52,14 @@ export function createFrameDecoder(bytesMax: number): FrameDecoder {
       if (size < neededBytes) return [];
       const payloads: Uint8Array[] = [];
       const all = join();
-      const view = new DataView(all.buffer, all.byteOffset, all.byteLength);
       let offset = 0;
       for (;;) {
         const rest = all.length - offset;
         neededBytes = FRAME_HEAD_BYTES;
         if (rest < neededBytes) break;
-        const length = view.getUint32(offset);
+        let length = 0;
+        for (let at = offset; at < offset + FRAME_HEAD_BYTES; at++)
+          length = length * 256 + (all[at] ?? 0);
         if (length > limit) {
           throw new RangeError(`Cannot read a message of ${length} bytes: the limit is ${limit}`);
         }

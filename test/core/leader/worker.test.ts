@@ -233,7 +233,7 @@ describe("state worker", () => {
     ["follower", false],
     ["leader", true],
   ])(
-    "on a %s, persists applied entries soon, and immediately when they are awaited",
+    "on a %s, reports applied entries in batches, and writes awaited entries too",
     async (_, leads) => {
       const worker = await start();
       if (leads) worker.lead(true);
@@ -253,6 +253,7 @@ describe("state worker", () => {
         );
       worker.append(encodeProposal(proposal([create("node", nodeDraft("n51", 51))])));
       await worker.until("the awaited entry", isTold);
+      await worker.toldApplied(51);
       expect(worker.reader.read((view) => view.nodes().length)).toBe(51);
     },
   );

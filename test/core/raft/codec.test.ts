@@ -115,7 +115,7 @@ describe("frames", () => {
     );
   });
 
-  test("hold copies of entries, not views of the frame", () => {
+  test("stay intact when the encoder is used again", () => {
     const data = new Uint8Array([1, 2, 3]);
     const entry = { index: 2, term: 1, type: "normal", data } as const;
     const frame = encodeFrame([
@@ -130,7 +130,10 @@ describe("frames", () => {
       },
     ]);
     const [decoded] = decodeFrame(frame).messages;
-    frame.fill(0);
+    encodeFrame([
+      { type: "timeout-now", term: 7 },
+      { type: "read-index", term: 8, readId: 2 ** 50 },
+    ]);
     expect(decoded).toMatchObject({ entries: [{ data }] });
   });
 });
