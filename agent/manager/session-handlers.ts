@@ -10,7 +10,7 @@ import {
   SCALED_HEARTBEAT_LEVEL,
   clusterLevel,
 } from "../../core/store/levels.ts";
-import type { StateOutput } from "../../core/threads/protocol.ts";
+import type { DispatchedRound, StateOutput } from "../../core/threads/protocol.ts";
 import type { RpcMethods, RpcNotes } from "../../net/rpc/methods.ts";
 import { noteToAll } from "../../net/rpc/relayed.ts";
 import { createHeartbeatBatch } from "../../net/rpc/heartbeat-batch.ts";
@@ -46,7 +46,12 @@ type NodeSession = {
 export type NodeSessions = {
   handlers: Pick<
     RpcHandlers,
-    "session-open" | "heartbeat" | "report-status" | "farewell" | "shutdown-progress"
+    | "session-open"
+    | "heartbeat"
+    | "report-status"
+    | "farewell"
+    | "shutdown-progress"
+    | "find-endpoints"
   >;
   onAssignmentsApplied(
     connection: RpcConnection,
@@ -104,7 +109,7 @@ export function createNodeSessions(options: {
       `The leader has no session ${sessionId} for the calling node, which must open a new session`,
     );
   };
-  const sendAssignments = (output: Extract<StateOutput, { type: "assignments" }>) => {
+  const sendAssignments = (output: DispatchedRound["plain"][number]) => {
     const { sessionId } = output;
     const session = sessions.get(sessionId);
     if (!session) return;
@@ -223,15 +228,26 @@ export function createNodeSessions(options: {
         assert(response.type === "shutdown-progress", "unexpected response to shutdown-progress");
         return response.progress;
       },
+      "find-endpoints": async (query, connection) => {
+        callers.requireLeader();
+        if (!sessionIdByNode.has(callers.idOf(connection))) {
+          throw new ClusterError("forbidden", "Cannot look up tasks for a node without a session");
+        }
+        const response = await manager.state.request({ type: "find-endpoints", query });
+        assert(response.type === "endpoints", "unexpected response to find-endpoints");
+        return { endpoints: response.endpoints };
+      },
     },
     onAssignmentsApplied: (connection, applied) => {
       if (sessions.get(applied.sessionId)?.connection !== connection) return;
       manager.state.notify({ type: "assignments-applied", ...applied });
     },
     onStateOutput: (output) => {
-      if (output.type === "assignments") sendAssignments(output);
-      else if (output.type === "shared") sendShared(sessions, output);
-      else if (output.type === "session-end") endSession(output);
+      if (output.type === "session-end") endSession(output);
+      if (output.type !== "dispatched") return;
+      for (const shared of output.shared) sendShared(sessions, shared);
+      for (const plain of output.plain) sendAssignments(plain);
+      sendPacked(sessions, output.packed);
     },
     keysLearned: () => {
       for (const session of sessions.values()) if (session.isPartial) session.connection.close();
@@ -282,7 +298,7 @@ function withTunnelInfo(
 
 function sendShared(
   sessions: ReadonlyMap<string, NodeSession>,
-  { steps, sessionIds }: Extract<StateOutput, { type: "shared" }>,
+  { steps, sessionIds }: DispatchedRound["shared"][number],
 ): void {
   const all = sessionIds.flatMap((id) => sessions.get(id) ?? []);
   const connections = all.map(({ connection }) => connection);
@@ -290,5 +306,22 @@ function sendShared(
     for (const session of all) session.generation += 1;
     // Send one object to all connections, so that it is encoded only once.
     for (const failed of noteToAll(connections, "shared", { step })) failed.close();
+  }
+}
+
+function sendPacked(
+  sessions: ReadonlyMap<string, NodeSession>,
+  { sessionIds, lengths, bytes }: DispatchedRound["packed"],
+): void {
+  let end = 0;
+  for (const [at, sessionId] of sessionIds.entries()) {
+    const start = end;
+    end += lengths[at] ?? 0;
+    const session = sessions.get(sessionId);
+    if (!session) continue;
+    session.generation += 1;
+    const { connection } = session;
+    const packed = bytes.subarray(start, end);
+    if (!connection.note("packed-assignments", { sessionId, packed })) connection.close();
   }
 }

@@ -259,5 +259,32 @@ export type SharedUpdate = {
   to: string;
   put: AssignmentItem[];
   removed: string[];
+  /** The changes to the endpoints of large services. Only nodes of COMPACT_UPDATES_LEVEL or higher receive them. */
+  unnamed?: UnnamedColumns;
   isAckWanted?: true;
+};
+
+/**
+ * Unnamed endpoints in columns (unnamed-endpoints.ts). Each column lists the values of all groups in order, as
+ * compressed byte planes in base64.
+ */
+export type UnnamedColumns = {
+  groups: UnnamedGroup[];
+  /** The gaps between first addresses. */
+  first: string[];
+  /** For each further address, how much its gap differs from that of the first. */
+  others: string[];
+  /** The peers' indexes. */
+  nodes: string[];
+  states: string[];
+};
+
+export type UnnamedGroup = {
+  /** Absent if the group's endpoints are removed. */
+  serviceId?: ServiceId;
+  /** Present if the endpoints are on a node that is not a peer. */
+  nodeId?: NodeId;
+  /** `offset6` is the difference between an endpoint's IPv6 and IPv4 address, in decimal. */
+  networks: { networkId: NetworkId; offset6?: string }[];
+  count: number;
 };

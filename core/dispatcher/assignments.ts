@@ -4,7 +4,7 @@
  * items `peer/…`, `network/…`, `service/…` and `endpoint/…` are shared by all nodes.
  *
  * 1. The set is a pure function of the view. dispatch.ts tracks what has been sent.
- * 2. A set is updated by recomputing the keys that a change may affect (`sharedKeysOf`), never by interpreting the
+ * 2. A set is updated by recomputing the keys that a change may affect (`sharedKeyOf`), never by interpreting the
  *    change.
  * 3. A node's status report does not cause the task to be sent again (see `isSameItem`).
  */
@@ -23,9 +23,8 @@ import { readImageCleanup } from "../objects/image-cleanup.ts";
 import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
-import { isStateful, slotNameOf } from "../objects/stateful.ts";
-import { hostnamesOf } from "../objects/task-hostnames.ts";
-import { isTaskDead, type Task, taskName, taskStateAtLeast } from "../objects/task.ts";
+import { isStateful } from "../objects/stateful.ts";
+import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TableName } from "../store/action.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -33,19 +32,19 @@ import {
   type AssignedTask,
   type AssignmentItem,
   type AssignmentsMessage,
-  type EndpointEntry,
   MESH_KEYS_KEY,
   type NodeSettings,
   type ServiceEntry,
 } from "./assignment.ts";
 import { heartbeatPeriodMs, isHeartbeatScaled } from "./heartbeat-period.ts";
 import { withStandbyPlan } from "./standby-plans.ts";
+import { isPeer, namedItem, taskEndpoint } from "./task-endpoint.ts";
 import { connectionDrainMs } from "./withdrawal.ts";
 
 export type AssignmentSet = ReadonlyMap<string, AssignmentItem>;
 export type AssignmentDiff = { put: AssignmentItem[]; removed: string[] };
 
-/** Returns a node's complete assignment set, which is empty if the node is not in the view. */
+/** Returns a node's complete assignment set in the named format. It is empty if the node is not in the view. */
 export function assignmentsFor(
   view: ClusterView,
   nodeId: NodeId,
@@ -55,8 +54,18 @@ export function assignmentsFor(
   return new Map([...sharedAssignments(view), ...ownAssignments(view, nodeId, isHeld)]);
 }
 
-/** Returns the items that all nodes share: peers, networks, services and endpoints. */
-export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem> {
+/** Returns the items that all nodes share, in the named format: peers, networks, services and endpoints. */
+function sharedAssignments(view: ClusterView): Map<string, AssignmentItem> {
+  const items = sharedItems(view);
+  for (const task of view.tasks()) {
+    const endpoint = taskEndpoint(view, task);
+    if (endpoint) items.set(`endpoint/${task.id}`, namedItem(endpoint));
+  }
+  return items;
+}
+
+/** Returns the items that all nodes share, except for the tasks' endpoints. */
+export function sharedItems(view: ClusterView): Map<string, AssignmentItem> {
   const items = new Map<string, AssignmentItem>();
   const add = (item: AssignmentItem | undefined) => {
     if (item) items.set(item.key, item);
@@ -66,7 +75,6 @@ export function sharedAssignments(view: ClusterView): Map<string, AssignmentItem
     add({ key: `network/${network.id}`, kind: "network", body: network });
   }
   for (const service of view.services()) add(serviceItem(service));
-  for (const task of view.tasks()) add(endpointItem(view, task));
   for (const attachment of view.attachments()) add(attachmentItem(attachment));
   return items;
 }
@@ -91,21 +99,39 @@ export function ownAssignments(
     if (item) items.set(item.key, item);
   }
   for (const task of view.tasksByNode(nodeId)) {
-    if (!isAssigned(task)) continue;
-    const body = withStandbyPlan(
-      view,
-      isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
-    );
-    items.set(`task/${task.id}`, { key: `task/${task.id}`, kind: "task", body });
-    if (isTaskDead(task.status.state)) continue;
-    for (const id of secretIdsOf(task.spec)) {
-      const secret = view.secret(id);
-      if (secret) items.set(`secret/${id}`, { key: `secret/${id}`, kind: "secret", body: secret });
-    }
-    for (const id of configIdsOf(task.spec)) {
-      const config = view.config(id);
-      if (config) items.set(`config/${id}`, { key: `config/${id}`, kind: "config", body: config });
-    }
+    const item = taskItem(view, task, isHeld);
+    if (!item) continue;
+    items.set(item.key, item);
+    for (const payload of payloadItems(view, task)) items.set(payload.key, payload);
+  }
+  return items;
+}
+
+/** Returns the task as its node receives it, or undefined if it does not belong in the node's task list. */
+export function taskItem(
+  view: ClusterView,
+  task: Task,
+  isHeld: (taskId: TaskId) => boolean,
+): AssignmentItem | undefined {
+  if (!isAssigned(task)) return undefined;
+  const body = withStandbyPlan(
+    view,
+    isHeld(task.id) ? heldTask(task) : withConnectionDrain(view, task),
+  );
+  return { key: `task/${task.id}`, kind: "task", body };
+}
+
+/** Returns the secrets and configs that the task needs. A dead task needs none. */
+export function payloadItems(view: ClusterView, task: Task): AssignmentItem[] {
+  const items: AssignmentItem[] = [];
+  if (isTaskDead(task.status.state)) return items;
+  for (const id of secretIdsOf(task.spec)) {
+    const secret = view.secret(id);
+    if (secret) items.push({ key: `secret/${id}`, kind: "secret", body: secret });
+  }
+  for (const id of configIdsOf(task.spec)) {
+    const config = view.config(id);
+    if (config) items.push({ key: `config/${id}`, kind: "config", body: config });
   }
   return items;
 }
@@ -176,25 +202,18 @@ export function settingsItem(
   };
 }
 
-/** Returns the keys of the cluster-wide items (peers, networks, services, endpoints) that `change` may affect. */
-export function sharedKeysOf(
-  view: ClusterView,
-  change: { table: TableName; id: string },
-): string[] {
+/** Returns the key of the item in `sharedItems` that the change may affect. */
+export function sharedKeyOf(change: { table: TableName; id: string }): string | undefined {
   switch (change.table) {
     case "node":
-      // An endpoint's readiness depends on the state of its node.
-      return [
-        `peer/${change.id}`,
-        ...view.tasksByNode(change.id).map((task) => `endpoint/${task.id}`),
-      ];
+      return `peer/${change.id}`;
     case "network":
-      return [`network/${change.id}`];
+      return `network/${change.id}`;
     case "service":
-      return [`service/${change.id}`];
-    case "task":
+      return `service/${change.id}`;
     case "attachment":
-      return [`endpoint/${change.id}`];
+      return `endpoint/${change.id}`;
+    case "task":
     case "cluster":
     case "secret":
     case "config":
@@ -205,16 +224,13 @@ export function sharedKeysOf(
     case "certificate":
     case "destination":
     case "silence":
-      return [];
+      return undefined;
     default:
       return unreachable(change.table);
   }
 }
 
-/**
- * Computes the current value of the peer, network, service or endpoint item with this key. Returns undefined if the
- * item no longer exists.
- */
+/** Computes the current value of an item in `sharedItems`. Returns undefined if the item no longer exists. */
 export function sharedItem(view: ClusterView, key: string): AssignmentItem | undefined {
   const slash = key.indexOf("/");
   const id = key.slice(slash + 1);
@@ -232,8 +248,6 @@ export function sharedItem(view: ClusterView, key: string): AssignmentItem | und
       return service && serviceItem(service);
     }
     case "endpoint": {
-      const task = view.task(id);
-      if (task) return endpointItem(view, task);
       const attachment = view.attachment(id);
       return attachment && attachmentItem(attachment);
     }
@@ -250,9 +264,7 @@ function meshKeysItem(view: ClusterView): AssignmentItem | undefined {
 }
 
 function peerItem(node: NodeObject): AssignmentItem | undefined {
-  // Do not announce a node before its first session: only then is its address checked for conflicts
-  // (`findAddressConflict` in sessions.ts).
-  if (!node.index || !node.meshAddress || !node.dataPathAddr || !node.description) return undefined;
+  if (!isPeer(node)) return undefined;
   const {
     addresses4 = [],
     addresses6 = [],
@@ -330,44 +342,6 @@ function publishPart(publish: PublishPolicy): { publish?: PublishPolicy } {
 
 function balancingPart(balancing: Balancing): { balancing?: Balancing } {
   return Object.keys(balancing).length === 0 ? {} : { balancing };
-}
-
-function endpointItem(view: ClusterView, task: Task): AssignmentItem | undefined {
-  const { state } = task.status;
-  if (task.nodeId === undefined || !taskStateAtLeast(state, "assigned")) return undefined;
-  if (isTaskDead(state)) return undefined;
-  const addresses: EndpointEntry["addresses"] = [];
-  for (const { networkId, address, address6 } of task.networks ?? []) {
-    if (address) addresses.push({ networkId, address, ...(address6 ? { address6 } : {}) });
-  }
-  // A task that is only on node-local networks (host, bridge) needs no routes or load balancing.
-  if (addresses.length === 0) return undefined;
-  const isWanted = task.desiredState === "running" || task.desiredState === "complete";
-  const node = view.node(task.nodeId);
-  // A stopping task loses its DNS name `<service>-<slot>`. Otherwise, if its node is down, the name would resolve to
-  // both this task and its replacement.
-  const slotName = isWanted ? slotNameOf(task) : undefined;
-  const isAwaitingPorts = state === "starting" && task.status.isAwaitingPorts === true;
-  const mayAnswer = isWanted && mayServe(node);
-  // Include the hostnames only once the container is running. Adding them earlier would cause an extra endpoint update,
-  // and every update is sent to every node.
-  const hostnames = isWanted && (state === "running" || isAwaitingPorts) ? hostnamesOf(task) : [];
-  return {
-    key: `endpoint/${task.id}`,
-    kind: "endpoint",
-    body: {
-      taskId: task.id,
-      serviceId: task.serviceId,
-      name: taskName(task),
-      nodeId: task.nodeId,
-      addresses,
-      ...(slotName === undefined ? {} : { aliases: [slotName] }),
-      ...(hostnames.length === 0 ? {} : { hostnames }),
-      isReady: state === "running" && !task.status.hasExited && mayAnswer,
-      ...(isAwaitingPorts && mayAnswer ? { isAwaitingPorts } : {}),
-      ...(isWanted ? {} : { isOutOfSlot: true }),
-    },
-  };
 }
 
 /** Returns the endpoint of a standalone container, which belongs to no service. */

@@ -6,7 +6,8 @@
  *    to batch further changes and to leave CPU time for heartbeats and scheduling.
  * 2. Items for a single node are recomputed only if a change affects that node. They are sent without a pause.
  * 3. After a step, each connected node has been sent exactly `assignmentsFor(view, node)`, as compared by `isSameItem`.
- *    Draining tasks are still shown as running (withdrawal.ts). Message numbers (generations) have no gaps.
+ *    Draining tasks are still shown as running (withdrawal.ts), and the compact format leaves out the names of large
+ *    services' endpoints. Message numbers (generations) have no gaps.
  * 4. A node on version 0.1.0 receives both kinds of item in one message. It receives all items in each new session.
  *
  * This state exists only in the leader's memory. When a node connects to a new leader, it reports its version of the
@@ -14,7 +15,9 @@
  */
 import { unreachable } from "../assert.ts";
 import type { NodeId, TaskId } from "../ids.ts";
+import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 import { mayServe } from "../objects/node.ts";
+import type { Task } from "../objects/task.ts";
 import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import {
@@ -25,27 +28,43 @@ import {
   payloadName,
   type SharedUpdate,
 } from "./assignment.ts";
-import { type AssignmentDiff, diffAssignments, managersOf, ownAssignments } from "./assignments.ts";
+import { type AssignmentDiff, managersOf, ownAssignments } from "./assignments.ts";
 import { heartbeatPeriodMs } from "./heartbeat-period.ts";
-import type { RecentChanges } from "./recent.ts";
 import {
-  catchUp,
-  createSharedTable,
-  isNewPeer,
+  type OwnItems,
+  type OwnSource,
+  refreshNode,
+  refreshTasks,
+  usesPayload,
+} from "./own-items.ts";
+import { concernsNodes, type Mark, type RecentChanges } from "./recent.ts";
+import {
   advanceSharedTable,
-  type SharedTable,
+  createSharedTable,
+  hasOnlyNewPeers,
+  isDirty,
   markSharedDirty,
+  type SharedTable,
 } from "./shared-table.ts";
+import {
+  advanceFeed,
+  catchUp,
+  createFeed,
+  type Feed,
+  type TableFormat,
+  wholeTable,
+} from "./shared-updates.ts";
 import { nodesWithStandbyPlans } from "./standby-plans.ts";
 import {
   acknowledgeWithdrawals,
   awaitSessions,
-  beginWithdrawal,
+  beginWithdrawals,
+  createWithdrawals,
   endWithdrawals,
+  hasUnannounced,
   isHeld,
   type Withdrawals,
 } from "./withdrawal.ts";
-import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
 /**
  * After a broadcast to all nodes, the dispatcher pauses for sessions × (SESSION_PAUSE_MS + items × ITEM_PAUSE_MS). With
@@ -54,6 +73,8 @@ import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
  */
 const SESSION_PAUSE_MS = 0.3;
 const ITEM_PAUSE_MS = 0.0005;
+/** The size of an unnamed endpoint, relative to other items. */
+const UNNAMED_WEIGHT = 0.03;
 /**
  * The usual upper limit of the pause between two broadcasts to all nodes. Very large clusters may pause longer, up to
  * STEP_PAUSE_MS_MAX.
@@ -75,24 +96,24 @@ type Receiver = {
    * The node's cached assignments when the session began. It is undefined for 0.1.0 nodes, which do not report them.
    */
   held: CachedAssignments | undefined;
+  format: TableFormat;
   /**
    * The node-specific items (tasks, secrets, configs, settings) as last sent, by key. Undefined until the session has
    * been sent its first complete set.
    */
-  own: Map<string, AssignmentItem> | undefined;
+  own: OwnItems | undefined;
   generation: number;
 };
 
 export type Dispatch = {
   table: SharedTable;
+  /** The log position that the table reflects. */
+  position: Mark;
+  /** The feed of the named format exists only while a session needs it. */
+  feeds: Map<TableFormat, Feed>;
   recent: RecentChanges;
   receivers: Map<string, Receiver>;
   withdrawals: Withdrawals;
-  /**
-   * The tasks that are being stopped. The next broadcast to all nodes marks them as not ready, which removes them from
-   * the load balancers.
-   */
-  leaving: TaskId[];
   /**
    * The earliest time for the next broadcast to all nodes. `nextPeersMs` applies instead if the only unsent changes are
    * newly joined nodes.
@@ -108,21 +129,22 @@ export type DispatchRound = {
    * them. Send them in order, and before `messages`.
    */
   updates: { sessionIds: string[]; steps: readonly SharedUpdate[] }[];
-  messages: { sessionId: string; message: AssignmentsMessage }[];
+  messages: { sessionId: string; format: TableFormat; message: AssignmentsMessage }[];
   /** When `dispatchRound` must be called again, even if nothing changes. */
   wakeAtMs: number | undefined;
 };
 
 /** Creates the dispatcher's state from a view. Throughout this module, `nowMs` is monotonic time. */
 export function createDispatch(view: ClusterView, recent: RecentChanges, nowMs: number): Dispatch {
-  const withdrawals: Withdrawals = new Map();
-  for (const task of view.tasks()) beginWithdrawal(withdrawals, view, task, { nowMs });
+  const withdrawals = createWithdrawals();
+  beginWithdrawals(withdrawals, view, view.tasks(), { nowMs });
   return {
-    table: createSharedTable(view, recent),
+    table: createSharedTable(view),
+    position: recent.mark(),
+    feeds: new Map(),
     recent,
     receivers: new Map(),
     withdrawals,
-    leaving: [],
     nextStepMs: nowMs,
     nextPeersMs: nowMs,
     managers: managersOf(view),
@@ -134,9 +156,9 @@ export function createDispatch(view: ClusterView, recent: RecentChanges, nowMs: 
 export function addReceiver(
   dispatch: Dispatch,
   sessionId: string,
-  { nodeId, held }: Pick<Receiver, "nodeId" | "held">,
+  { nodeId, held, format = "named" }: Pick<Receiver, "nodeId" | "held"> & { format?: TableFormat },
 ): void {
-  dispatch.receivers.set(sessionId, { nodeId, held, own: undefined, generation: 0 });
+  dispatch.receivers.set(sessionId, { nodeId, held, format, own: undefined, generation: 0 });
 }
 
 export function dropReceiver(dispatch: Dispatch, sessionId: string): void {
@@ -162,43 +184,37 @@ export function acknowledge(
 export function dispatchRound(
   dispatch: Dispatch,
   view: ClusterView,
-  changes: readonly Change[],
+  allChanges: readonly Change[],
   nowMs: number,
 ): DispatchRound {
   const { withdrawals, table } = dispatch;
-  beginWithdrawals(dispatch, view, changes, nowMs);
+  const changes = allChanges.filter(concernsNodes);
+  withdrawChanged(dispatch, view, changes, nowMs);
   markSharedDirty(table, view, changes);
-  const touched = touchedNodes(dispatch, view, changes);
-  const step = nowMs >= stepDueMs(dispatch) ? takeStep(dispatch, view, nowMs) : undefined;
-  const { ended, wakeAtMs } = endWithdrawals(withdrawals, view, nowMs);
-  if (touched !== "all") {
-    for (const { nodeId } of ended) if (nodeId !== undefined) touched.add(nodeId);
-  }
-  const ownOf = (nodeId: NodeId) =>
-    ownAssignments(view, nodeId, (id) => isHeld(withdrawals, id), dispatch.managers);
+  const touched = touchedBy(dispatch, view, changes);
+  const isStepDue = isDirty(table) && nowMs >= stepDueMs(dispatch);
+  const steps = isStepDue ? takeStep(dispatch, view, nowMs) : undefined;
+  const { ended, wakeAtMs } = endWithdrawals(withdrawals, view, changes, nowMs);
+  for (const task of ended) touchTask(touched, task);
+  const { managers } = dispatch;
+  const source: OwnSource = { view, isHeld: (id) => isHeld(withdrawals, id), managers };
   const updates = createUpdates();
   const messages: DispatchRound["messages"] = [];
   for (const [sessionId, receiver] of dispatch.receivers) {
-    const { nodeId, held } = receiver;
-    const isTouched = touched === "all" || touched.has(nodeId);
+    const { nodeId, held, format } = receiver;
+    const step = steps?.get(format);
+    const scope = receiver.own && scopeOf(touched, nodeId, receiver.own);
     // Skip sessions with nothing to send as early as possible: there can be thousands, and this loop runs after every
     // change.
-    if (!step && !isTouched && receiver.own) continue;
+    if (!step && !scope && receiver.own) continue;
     if (!isServed(view, receiver)) continue;
     if (!receiver.own) {
-      receiver.own = ownOf(nodeId);
-      const steps = held ? catchUp(table, view, dispatch.recent, held.mark) : [];
-      updates.add(sessionId, steps);
-      receiver.generation += steps.length + 1;
-      const { own, generation } = receiver;
-      const message = held ? ownSet(own, held, steps) : wholeSet(table, own);
-      messages.push({
-        sessionId,
-        message: { type: "complete", generation, removed: [], ...message },
-      });
+      const first = firstMessage(feedOf(dispatch, format), receiver, source);
+      updates.add(sessionId, first.steps);
+      messages.push({ sessionId, format, message: first.message });
       continue;
     }
-    const own = isTouched ? refreshOwn(receiver.own, ownOf(nodeId)) : NO_DIFF;
+    const own = refreshOwn(receiver.own, nodeId, scope, source);
     const isTold = held === undefined && step !== undefined;
     if (step && !isTold) updates.add(sessionId, [step]);
     const put = isTold ? [...step.put, ...own.put] : own.put;
@@ -212,19 +228,34 @@ export function dispatchRound(
     const part = held === undefined ? {} : { isOwn: true as const };
     messages.push({
       sessionId,
+      format,
       message: { type: "incremental", generation, put, removed, ...ack, ...part },
     });
   }
-  const stepAtMs = table.dirty.size > 0 ? stepDueMs(dispatch) : undefined;
+  const stepAtMs = isDirty(table) ? stepDueMs(dispatch) : undefined;
   return { updates: updates.list, messages, wakeAtMs: earliest(stepAtMs, wakeAtMs) };
 }
 
-/**
- * Merges the cluster-wide and the node-specific assignments into one list. Nodes on version 0.1.0 need this, because
- * they cannot receive the two separately.
- */
-function wholeSet(table: SharedTable, own: ReadonlyMap<string, AssignmentItem>) {
-  return { put: [...table.items.values(), ...own.values()] };
+function feedOf({ feeds, table, recent, position }: Dispatch, format: TableFormat): Feed {
+  const feed = feeds.get(format) ?? createFeed(table, recent, { format, position });
+  feeds.set(format, feed);
+  return feed;
+}
+
+/** Returns a new session's complete set of assignments, and the updates of the shared table that precede it. */
+function firstMessage(feed: Feed, receiver: Receiver, { view, isHeld, managers }: OwnSource) {
+  const { nodeId, held } = receiver;
+  const own = ownAssignments(view, nodeId, isHeld, managers);
+  const steps = held ? catchUp(feed, view, held.mark) : [];
+  receiver.own = own;
+  receiver.generation += steps.length + 1;
+  // Nodes on version 0.1.0 cannot receive the shared table separately.
+  const items = held
+    ? ownSet(own, held, steps)
+    : { put: [...wholeTable(feed).put, ...own.values()] };
+  const { generation } = receiver;
+  const message: AssignmentsMessage = { type: "complete", generation, removed: [], ...items };
+  return { steps, message };
 }
 
 /**
@@ -288,37 +319,51 @@ function isServed(view: ClusterView, { nodeId }: Receiver): boolean {
 }
 
 function stepDueMs({ table, nextStepMs, nextPeersMs }: Dispatch): number {
-  for (const key of table.dirty) if (!isNewPeer(table, key)) return nextStepMs;
-  return nextPeersMs;
+  return hasOnlyNewPeers(table) ? nextPeersMs : nextStepMs;
 }
 
 /**
- * Computes the next update of the cluster-wide items (peers, networks, services, endpoints), or returns undefined if
- * none changed. Also increments the message counter (`generation`) of every session that has already received its
- * initial assignments.
+ * Advances the shared table, and returns its update in each format in which it changed. Also increments the message
+ * counter (`generation`) of every session that will be sent an update.
  */
-function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedUpdate | undefined {
-  const { table, withdrawals } = dispatch;
-  const leaving = dispatch.leaving.splice(0);
-  const step = advanceSharedTable(table, view, dispatch.recent);
-  const generations = new Map<string, number>();
-  if (step) {
-    for (const [sessionId, receiver] of dispatch.receivers) {
-      // Skip a session that has not received its complete set of assignments yet. That set will include this update.
-      if (!receiver.own || !isServed(view, receiver)) continue;
-      receiver.generation += 1;
-      generations.set(sessionId, receiver.generation);
-    }
-    const itemCount = step.put.length + step.removed.length;
-    const pauseMs = generations.size * (SESSION_PAUSE_MS + ITEM_PAUSE_MS * itemCount);
-    const mostMs = Math.max(STEP_PAUSE_MS_USUAL, generations.size * SESSION_PAUSE_MS_MAX);
-    dispatch.nextStepMs = nowMs + Math.min(pauseMs, mostMs, STEP_PAUSE_MS_MAX);
-    const peersMs = Math.min(generations.size * SESSION_PAUSE_MS_PEERS, STEP_PAUSE_MS_MAX_PEERS);
-    dispatch.nextPeersMs = Math.max(dispatch.nextStepMs, nowMs + peersMs);
+function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number) {
+  const { table, feeds, receivers, withdrawals } = dispatch;
+  const change = advanceSharedTable(table, view);
+  dispatch.position = dispatch.recent.mark();
+  if (feeds.has("named") && !receivers.values().some(({ format }) => format === "named")) {
+    feeds.delete("named");
   }
-  awaitSessions(withdrawals, leaving, generations);
-  if (step && leaving.length > 0) step.isAckWanted = true;
-  return step;
+  const isAckWanted = hasUnannounced(withdrawals);
+  const steps = new Map<TableFormat, SharedUpdate>();
+  for (const [format, feed] of feeds) {
+    const step = advanceFeed(feed, change);
+    if (step) steps.set(format, isAckWanted ? { ...step, isAckWanted } : step);
+  }
+  const generations = new Map<string, number>();
+  let sessionCount = 0;
+  let pauseMs = 0;
+  const itemCounts = new Map(steps.entries().map(([format, step]) => [format, itemCountOf(step)]));
+  for (const [sessionId, receiver] of receivers) {
+    const itemCount = itemCounts.get(receiver.format);
+    // Skip a session that has not received its complete set of assignments yet. That set will include this update.
+    if (itemCount === undefined || !receiver.own || !isServed(view, receiver)) continue;
+    receiver.generation += 1;
+    if (isAckWanted) generations.set(sessionId, receiver.generation);
+    sessionCount += 1;
+    pauseMs += SESSION_PAUSE_MS + ITEM_PAUSE_MS * itemCount;
+  }
+  awaitSessions(withdrawals, generations);
+  if (steps.size === 0) return steps;
+  const mostMs = Math.max(STEP_PAUSE_MS_USUAL, sessionCount * SESSION_PAUSE_MS_MAX);
+  dispatch.nextStepMs = nowMs + Math.min(pauseMs, mostMs, STEP_PAUSE_MS_MAX);
+  const peersMs = Math.min(sessionCount * SESSION_PAUSE_MS_PEERS, STEP_PAUSE_MS_MAX_PEERS);
+  dispatch.nextPeersMs = Math.max(dispatch.nextStepMs, nowMs + peersMs);
+  return steps;
+}
+
+function itemCountOf({ put, removed, unnamed }: SharedUpdate): number {
+  const unnamedCount = unnamed?.groups.reduce((sum, { count }) => sum + count, 0) ?? 0;
+  return put.length + removed.length + unnamedCount * UNNAMED_WEIGHT;
 }
 
 /**
@@ -327,68 +372,85 @@ function takeStep(dispatch: Dispatch, view: ClusterView, nowMs: number): SharedU
  * no acknowledgements from other nodes are needed. Those tasks still wait for the drain time, in case their node
  * reconnects just then.
  */
-function beginWithdrawals(
-  dispatch: Dispatch,
+function withdrawChanged(
+  { table, withdrawals }: Dispatch,
   view: ClusterView,
   changes: readonly Change[],
   nowMs: number,
 ): void {
-  const taskIds = changes.flatMap(({ table, id }) => {
-    if (table === "task") return [id];
-    const isStopping = table === "node" && shutdownPhaseOf(view.node(id)) === "stopping";
-    return isStopping ? view.tasksByNode(id).map((task) => task.id) : [];
-  });
-  for (const id of taskIds) {
-    const sent = dispatch.table.items.get(`endpoint/${id}`);
-    if (sent?.kind !== "endpoint") continue;
-    const { isReady, nodeId } = sent.body;
-    if (!isReady && mayServe(view.node(nodeId))) continue;
-    const task = view.task(id);
-    const when = { nowMs, isToldLater: isReady };
-    if (task && beginWithdrawal(dispatch.withdrawals, view, task, when) && isReady) {
-      dispatch.leaving.push(id);
+  const balanced: Task[] = [];
+  const cutOff: Task[] = [];
+  const consider = (id: TaskId) => {
+    const sent = table.endpoints.get(id);
+    const task = sent && view.task(id);
+    if (!task) return;
+    if (sent.state === "ready") balanced.push(task);
+    else if (!mayServe(view.node(task.nodeId ?? ""))) cutOff.push(task);
+  };
+  for (const change of changes) {
+    if (change.table === "task") consider(change.id);
+    else if (change.table === "node" && shutdownPhaseOf(view.node(change.id)) === "stopping") {
+      for (const { id } of view.tasksByNode(change.id)) consider(id);
     }
   }
+  beginWithdrawals(withdrawals, view, balanced, { nowMs, isToldLater: true });
+  beginWithdrawals(withdrawals, view, cutOff, { nowMs });
 }
 
-function refreshOwn(
-  own: Map<string, AssignmentItem>,
-  after: ReadonlyMap<string, AssignmentItem>,
-): AssignmentDiff {
-  const diff = diffAssignments(own, after);
-  for (const key of diff.removed) own.delete(key);
-  for (const item of diff.put) own.set(item.key, item);
-  return diff;
+/** The node-specific items that may have changed. */
+type Touched = {
+  areAll: boolean;
+  /** The changed tasks of each node, or "node" if any of its items may have changed. */
+  nodes: Map<NodeId, Scope>;
+  /** The IDs of the changed secrets and configs. */
+  payloads: Set<string>;
+};
+type Scope = Set<TaskId> | "node";
+
+function scopeOf(touched: Touched, nodeId: NodeId, own: OwnItems): Scope | undefined {
+  if (touched.areAll) return "node";
+  if (touched.payloads.size > 0 && usesPayload(own, touched.payloads)) return "node";
+  return touched.nodes.get(nodeId);
 }
 
-/** Returns the nodes whose tasks, secrets, configs or settings may be affected by `changes`. */
-function touchedNodes(
-  dispatch: Dispatch,
-  view: ClusterView,
-  changes: readonly Change[],
-): Set<NodeId> | "all" {
-  const nodes = new Set<NodeId>();
+function refreshOwn(own: OwnItems, nodeId: NodeId, scope: Scope | undefined, source: OwnSource) {
+  if (scope === undefined) return NO_DIFF;
+  if (scope === "node") return refreshNode(own, nodeId, source);
+  return refreshTasks(own, { nodeId, taskIds: scope }, source);
+}
+
+function touchTask({ nodes }: Touched, { id, nodeId }: Task): void {
+  if (nodeId === undefined) return;
+  const scope = nodes.get(nodeId);
+  if (scope === undefined) nodes.set(nodeId, new Set([id]));
+  else if (scope !== "node") scope.add(id);
+}
+
+function touchedBy(dispatch: Dispatch, view: ClusterView, changes: readonly Change[]): Touched {
+  const touched: Touched = { areAll: false, nodes: new Map(), payloads: new Set() };
   let hasManager = false;
   // Joins and removals can change the heartbeat period.
   const periodMs = heartbeatPeriodMs(view);
-  let areAll = periodMs !== dispatch.heartbeatPeriodMs;
+  touched.areAll = periodMs !== dispatch.heartbeatPeriodMs;
   dispatch.heartbeatPeriodMs = periodMs;
   for (const change of changes) {
-    for (const nodeId of nodesWithStandbyPlans(view, change)) nodes.add(nodeId);
+    for (const nodeId of nodesWithStandbyPlans(view, change)) touched.nodes.set(nodeId, "node");
     switch (change.table) {
       case "task":
-        if (change.object.nodeId !== undefined) nodes.add(change.object.nodeId);
+        touchTask(touched, change.object);
         break;
       case "node":
-        nodes.add(change.id);
+        touched.nodes.set(change.id, "node");
         hasManager ||=
           change.object.managerAddr !== undefined ||
           dispatch.managers.some(({ nodeId }) => nodeId === change.id);
         break;
       case "cluster":
+        touched.areAll = true;
+        break;
       case "secret":
       case "config":
-        areAll = true;
+        touched.payloads.add(change.id);
         break;
       case "network":
       case "service":
@@ -405,9 +467,9 @@ function touchedNodes(
         unreachable(change);
     }
   }
-  if (!hasManager) return areAll ? "all" : nodes;
+  if (!hasManager) return touched;
   const managers = managersOf(view);
-  const isSame = JSON.stringify(managers) === JSON.stringify(dispatch.managers);
+  touched.areAll ||= JSON.stringify(managers) !== JSON.stringify(dispatch.managers);
   dispatch.managers = managers;
-  return areAll || !isSame ? "all" : nodes;
+  return touched;
 }

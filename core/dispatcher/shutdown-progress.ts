@@ -39,7 +39,11 @@ export function shutdownProgress(
  */
 function isMoving(view: ClusterView, tasks: readonly Task[], nodeId: NodeId): boolean {
   const isHere = (task: Task) => task.nodeId === nodeId;
-  const slots = slotsOf(tasks).filter((slot) => slot.tasks.some(isHere));
+  // Sorting all slots of a large service would be too slow for a request that nodes poll.
+  const numbers = new Set(tasks.filter(isHere).map(({ slot }) => slot));
+  const slots = slotsOf(tasks.filter(({ slot }) => numbers.has(slot))).filter((slot) =>
+    slot.tasks.some(isHere),
+  );
   // Failed replacements are followed by others, which do not name the node in `movedFrom`.
   const starting = slots.flatMap((slot) => {
     const first = slot.tasks.findIndex((task) => task.movedFrom?.nodeId === nodeId);

@@ -11,12 +11,14 @@
  *    finds. A node that has already been told to stop a task continues to stop it.
  * 4. Unless the service sets a drain time, the node then waits for the task's open connections (`connectionDrainMs`).
  */
-import type { TaskId } from "../ids.ts";
+import type { ServiceId, TaskId } from "../ids.ts";
 import { mayServe } from "../objects/node.ts";
 import type { Labels } from "../objects/object-meta.ts";
 import { isTaskAlive, type Task } from "../objects/task.ts";
+import type { Change } from "../store/action.ts";
 import type { ClusterView } from "../store/view.ts";
 import { isBehindPollingProxy, PROXY_DRAIN_MS } from "./polling-proxy.ts";
+import { endpointIdsOf } from "./task-endpoint.ts";
 import { isStoppedForShutdown } from "../placement/host-shutdown.ts";
 
 /**
@@ -39,76 +41,93 @@ export const CONNECTION_DRAIN_MS = 3_000;
 export const DRAIN_LABEL = "shoal.drain";
 export const DRAIN_MS_MAX = 3_600_000;
 
-type Withdrawal = {
+/** Tasks whose withdrawal began together and that have the same drain time. A rollout can stop many thousands. */
+type Batch = {
+  taskIds: Set<TaskId>;
   /**
-   * The sessions that have not yet acknowledged the task's removal from their load balancers. Each value is the
-   * sequence number of the removal message. Undefined until that message is sent. Tasks removed by the same message
+   * The sessions that have not yet acknowledged the tasks' removal from their load balancers. Each value is the
+   * sequence number of the removal message. Undefined until that message is sent. Batches removed by the same message
    * share one map.
    */
   waiting: Map<string, number> | undefined;
   drainMs: number;
   ackDueMs: number;
   /**
-   * When the task's node may be told to stop the task. It is set once all nodes have acknowledged the task's removal
-   * from their load balancers, or the wait for them has timed out.
+   * When the tasks' nodes may be told to stop them. It is set once all nodes have acknowledged the tasks' removal from
+   * their load balancers, or the wait for them has timed out.
    */
   stopAtMs: number | undefined;
 };
-export type Withdrawals = Map<TaskId, Withdrawal>;
+export type Withdrawals = { batches: Set<Batch>; byTask: Map<TaskId, Batch> };
+
+export function createWithdrawals(): Withdrawals {
+  return { batches: new Set(), byTask: new Map() };
+}
 
 /** Reports whether the task is still draining, in which case its node must not be told to stop it yet. */
 export function isHeld(withdrawals: Withdrawals, taskId: TaskId): boolean {
-  return withdrawals.has(taskId);
+  return withdrawals.byTask.has(taskId);
 }
 
 /**
- * Starts draining a task that is due to stop but may still get traffic. Returns true if draining started, and false if
- * it is unnecessary or already in progress.
+ * Starts draining those of the tasks that are due to stop but may still get traffic, unless they are draining already.
  *
- * Pass `isToldLater` if the nodes have not yet been told to remove the task from their load balancers. The caller must
+ * Pass `isToldLater` if the nodes have not yet been told to remove the tasks from their load balancers. The caller must
  * then call `awaitSessions` after telling them.
  */
-export function beginWithdrawal(
+export function beginWithdrawals(
   withdrawals: Withdrawals,
   view: ClusterView,
-  task: Task,
+  tasks: readonly Task[],
   { nowMs, isToldLater = false }: { nowMs: number; isToldLater?: boolean },
-): boolean {
-  if (withdrawals.has(task.id) || !isLeaving(view, task)) return false;
-  withdrawals.set(task.id, {
-    waiting: isToldLater ? undefined : new Map(),
-    drainMs: drainTimeMs(view, task),
-    ackDueMs: nowMs + ACK_WAIT_MS,
-    stopAtMs: undefined,
-  });
-  return true;
+): void {
+  const batches = new Map<number, Batch>();
+  const hasServingTask = new Map<ServiceId, boolean>();
+  for (const task of tasks) {
+    if (!isLeaving(view, task) || isHeld(withdrawals, task.id)) continue;
+    const drainMs = drainTimeMs(view, task, hasServingTask);
+    const batch = batches.get(drainMs) ?? {
+      taskIds: new Set(),
+      waiting: isToldLater ? undefined : new Map(),
+      drainMs,
+      ackDueMs: nowMs + ACK_WAIT_MS,
+      stopAtMs: undefined,
+    };
+    batches.set(drainMs, batch);
+    batch.taskIds.add(task.id);
+    withdrawals.batches.add(batch);
+    withdrawals.byTask.set(task.id, batch);
+  }
 }
 
 /**
  * Returns how long the task keeps running after its removal from the load balancers. It reads the service's current
  * labels, not the task's copy of them, because a label change does not replace tasks.
  */
-function drainTimeMs(view: ClusterView, task: Task): number {
+function drainTimeMs(view: ClusterView, task: Task, cache: Map<ServiceId, boolean>): number {
   const service = view.service(task.serviceId);
   const labels = service?.spec.Labels;
   const explicitMs = drainMsOf(labels);
   if (explicitMs !== undefined) return explicitMs;
-  if (isBehindPollingProxy(labels) && canProxySwitch(view, task)) return PROXY_DRAIN_MS;
+  if (isBehindPollingProxy(labels) && canProxySwitch(view, task, cache)) return PROXY_DRAIN_MS;
   return service?.endpoint?.mode === "dnsrr" ? DRAIN_MS_DNSRR : DRAIN_MS;
 }
 
 /**
  * Reports whether this task is still serving and a reverse proxy could switch to another task of the service. If there
  * is no other task, waiting for the proxy would only prolong the outage. An example is a stop-first update of a single
- * replica.
+ * replica. `cache` remembers the services that were searched for another task.
  */
-function canProxySwitch(view: ClusterView, task: Task): boolean {
+function canProxySwitch(view: ClusterView, task: Task, cache: Map<ServiceId, boolean>): boolean {
   const isUp = (replica: Task) =>
     isTaskAlive(replica) && replica.nodeId !== undefined && mayServe(view.node(replica.nodeId));
   if (!isUp(task) && !isStoppedForShutdown(view, task)) return false;
-  return view
-    .tasksByService(task.serviceId)
-    .some((other) => other.desiredState === "running" && isUp(other));
+  const { serviceId } = task;
+  const hasOther =
+    cache.get(serviceId) ??
+    view.tasksByService(serviceId).some((other) => other.desiredState === "running" && isUp(other));
+  cache.set(serviceId, hasOther);
+  return hasOther;
 }
 
 /** Returns how long the node may wait for open connections before it stops the task, or undefined for no wait. */
@@ -118,19 +137,17 @@ export function connectionDrainMs(view: ClusterView, task: Task): number | undef
   return isExplicit ? undefined : CONNECTION_DRAIN_MS;
 }
 
+/** Reports whether some draining tasks have not been removed from the nodes' load balancers yet. */
+export function hasUnannounced({ batches }: Withdrawals): boolean {
+  return batches.values().some(({ waiting }) => !waiting);
+}
+
 /**
- * Records which node sessions must acknowledge that these tasks were removed from their load balancers. `generations`
- * maps each session to the sequence number of the message that it must acknowledge.
+ * Records that the nodes have been told about all withdrawals. `generations` maps each session to the sequence number
+ * of the message that it must acknowledge.
  */
-export function awaitSessions(
-  withdrawals: Withdrawals,
-  taskIds: readonly TaskId[],
-  generations: Map<string, number>,
-): void {
-  for (const id of taskIds) {
-    const withdrawal = withdrawals.get(id);
-    if (withdrawal) withdrawal.waiting = generations;
-  }
+export function awaitSessions({ batches }: Withdrawals, generations: Map<string, number>): void {
+  for (const batch of batches) batch.waiting ??= generations;
 }
 
 /**
@@ -141,11 +158,9 @@ export function acknowledgeWithdrawals(
   withdrawals: Withdrawals,
   session: { sessionId: string; generation: number },
 ): boolean {
-  let last: Withdrawal["waiting"];
   let isLast = false;
-  for (const { waiting } of withdrawals.values()) {
-    if (!waiting || waiting === last) continue;
-    last = waiting;
+  for (const { waiting } of withdrawals.batches) {
+    if (!waiting) continue;
     const wanted = waiting.get(session.sessionId);
     if (wanted === undefined || wanted > session.generation) continue;
     waiting.delete(session.sessionId);
@@ -155,30 +170,49 @@ export function acknowledgeWithdrawals(
 }
 
 /**
- * Removes the tasks that have finished draining. Returns these tasks, which can now be stopped, and the time at which
- * to call this function again.
+ * Removes the tasks that have finished draining, or that no longer need to drain after `changes`. Returns these tasks,
+ * which can now be stopped, and the time at which to call this function again.
  */
 export function endWithdrawals(
   withdrawals: Withdrawals,
   view: ClusterView,
+  changes: readonly Change[],
   nowMs: number,
 ): { ended: Task[]; wakeAtMs: number | undefined } {
+  const { batches, byTask } = withdrawals;
   const ended: Task[] = [];
-  let wakeAtMs: number | undefined;
-  for (const [id, withdrawal] of withdrawals) {
+  const end = (id: TaskId) => {
+    byTask.get(id)?.taskIds.delete(id);
     const task = view.task(id);
-    if (withdrawal.waiting?.size === 0 || nowMs >= withdrawal.ackDueMs) {
-      withdrawal.stopAtMs ??= nowMs + withdrawal.drainMs;
+    if (byTask.delete(id) && task) ended.push(task);
+  };
+  for (const id of affectedTasks(withdrawals, view, changes)) {
+    const task = view.task(id);
+    if (!task || !isLeaving(view, task)) end(id);
+  }
+  let wakeAtMs: number | undefined;
+  for (const batch of batches) {
+    if (batch.waiting?.size === 0 || nowMs >= batch.ackDueMs) {
+      batch.stopAtMs ??= nowMs + batch.drainMs;
     }
-    const dueMs = withdrawal.stopAtMs ?? withdrawal.ackDueMs;
-    if (task && isLeaving(view, task) && nowMs < dueMs) {
+    const dueMs = batch.stopAtMs ?? batch.ackDueMs;
+    if (batch.taskIds.size > 0 && nowMs < dueMs) {
       wakeAtMs = Math.min(dueMs, wakeAtMs ?? dueMs);
       continue;
     }
-    withdrawals.delete(id);
-    if (task) ended.push(task);
+    for (const id of batch.taskIds) end(id);
+    batches.delete(batch);
   }
   return { ended, wakeAtMs };
+}
+
+/** Returns the draining tasks for which the changes may alter the result of `isLeaving`. */
+function affectedTasks({ byTask }: Withdrawals, view: ClusterView, changes: readonly Change[]) {
+  if (byTask.size === 0) return [];
+  if (changes.some(({ table, kind }) => table === "service" && kind === "remove")) {
+    return [...byTask.keys()];
+  }
+  return changes.flatMap((change) => endpointIdsOf(view, change)).filter((id) => byTask.has(id));
 }
 
 /** Reports whether the task is due to stop but may still get traffic. It gets none once its service is removed. */

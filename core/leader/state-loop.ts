@@ -131,6 +131,8 @@ function handleMain(loop: Loop, input: LoopInput): ReturnType<StateLoop["fromMai
         type: "shutdown-progress",
         progress: requireLeader(loop).shutdownProgress(input.nodeId),
       };
+    case "find-endpoints":
+      return { type: "endpoints", endpoints: requireLeader(loop).findEndpoints(input.query) };
     case "pulse":
       leader?.pulse();
       return undefined;

@@ -12,7 +12,7 @@
  * timers are injected, so that the simulator can run this code in virtual time.
  */
 import type { ShutdownReason } from "../dispatcher/absence.ts";
-import type { CachedAssignments, SharedUpdate } from "../dispatcher/assignment.ts";
+import type { CachedAssignments, EndpointEntry, EndpointQuery } from "../dispatcher/assignment.ts";
 import {
   acknowledge,
   addReceiver,
@@ -42,17 +42,18 @@ import { ClusterError, type ErrorBody, reasonDetails } from "../errors.ts";
 import { newId } from "../ids.ts";
 import { planAll } from "./merge-plans.ts";
 import { startReports } from "./status-reports.ts";
-import { packUpdate } from "./worker-update.ts";
+import { packRound } from "./worker-update.ts";
 import type { TaskStatus } from "../objects/task.ts";
 import type { Plan, Planner } from "../store/plan.ts";
 import { PULSE_MS, type StateOutput } from "../threads/protocol.ts";
-import { SHARED_UPDATES_LEVEL } from "../store/levels.ts";
+import { COMPACT_UPDATES_LEVEL, SHARED_UPDATES_LEVEL } from "../store/levels.ts";
 import { encodeProposal } from "../store/proposal.ts";
 import type { Random } from "../random.ts";
 import type { Change, StoreAction } from "../store/action.ts";
 import { splitPlan } from "../store/cut-plan.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
+import { findEndpoints } from "../dispatcher/shared-table.ts";
 import { shutdownProgress } from "../dispatcher/shutdown-progress.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
 
@@ -141,6 +142,8 @@ export type Leader = {
   farewell(notice: { nodeId: string; farewell: ShutdownReason }): void;
   /** Returns the services that a node whose host is shutting down still has to wait for. */
   shutdownProgress(nodeId: string): ShutdownProgress;
+  /** Returns the full entries of the large services' tasks that have this name or address. */
+  findEndpoints(query: EndpointQuery): EndpointEntry[];
   /** Signals that the main thread, which receives the heartbeats, is alive. Call it every PULSE_MS. */
   pulse(): void;
   /**
@@ -252,6 +255,7 @@ export function startLeader(deps: LeaderDeps): Leader {
       addReceiver(dispatch, sessionId, {
         nodeId,
         held: level < SHARED_UPDATES_LEVEL ? undefined : cached,
+        format: level < COMPACT_UPDATES_LEVEL ? "named" : "compact",
       });
       dispatching.schedule();
       checkNodesSoon();
@@ -276,6 +280,7 @@ export function startLeader(deps: LeaderDeps): Leader {
       dispatching.flush();
       return shutdownProgress(view, dispatch.withdrawals, nodeId);
     },
+    findEndpoints: (query) => findEndpoints(dispatch.table, query),
     pulse: () => {
       lastPulseMs = checkForStall(lastPulseMs);
     },
@@ -326,16 +331,6 @@ export function startLeader(deps: LeaderDeps): Leader {
 /** Starts the dispatch loop, which batches store changes and sends the resulting assignments to the sessions. */
 function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch) {
   let undispatched: Change[] = [];
-  /**
-   * Caches the encoded form of each update, because the same update is sent to many sessions, not always at the same
-   * time.
-   */
-  const packed = new WeakMap<SharedUpdate, Uint8Array>();
-  const pack = (update: SharedUpdate) => {
-    const bytes = packed.get(update) ?? packUpdate(update);
-    packed.set(update, bytes);
-    return bytes;
-  };
   let cancelRound: (() => void) | undefined;
   let cancelWake: (() => void) | undefined;
 
@@ -345,13 +340,9 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
     const changes = undispatched;
     undispatched = [];
     const nowMs = time.monotonicMs();
-    const { updates, messages, wakeAtMs } = dispatchRound(dispatch, view, changes, nowMs);
-    for (const { sessionIds, steps } of updates) {
-      output({ type: "shared", sessionIds, steps: steps.map(pack) });
-    }
-    for (const { sessionId, message } of messages) {
-      output({ type: "assignments", sessionId, message });
-    }
+    const round = dispatchRound(dispatch, view, changes, nowMs);
+    const { updates, messages, wakeAtMs } = round;
+    if (updates.length + messages.length > 0) output({ type: "dispatched", ...packRound(round) });
     if (wakeAtMs !== undefined) cancelWake = time.after(wakeAtMs - nowMs, () => schedule());
   };
   const schedule = (changes: readonly Change[] = []) => {

@@ -1,10 +1,13 @@
 /**
- * Encodes the updates that the dispatcher broadcasts to all nodes (peers, networks, services, endpoints) as JSON,
- * compressed with Zstandard above a size threshold. Updates consist mostly of repeated IDs, so they shrink to about a
- * tenth. The state worker encodes each update once, to keep that work off the main thread.
+ * Encodes the dispatcher's messages as JSON, compressed with Zstandard above a size threshold. They consist mostly of
+ * repeated IDs and specs, so they shrink to about a tenth. The state worker encodes them, and posts each round to the
+ * main thread as one message, which keeps that work off the main thread.
  */
 import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
-import type { SharedUpdate } from "../dispatcher/assignment.ts";
+import type { AssignmentItem, AssignmentsMessage, SharedUpdate } from "../dispatcher/assignment.ts";
+import type { DispatchRound } from "../dispatcher/dispatch.ts";
+import { expandUnnamed, type PeerIds } from "../dispatcher/unnamed-endpoints.ts";
+import type { DispatchedRound } from "../threads/protocol.ts";
 
 /** Updates smaller than this are not worth compressing. */
 const PACKED_BYTES_MIN = 1_024;
@@ -19,22 +22,75 @@ const ZSTD_START = 0x28;
  */
 const UPDATE_BYTES_MAX = 1024 * 1024 * 1024;
 
+/** A decoded update whose unnamed endpoints have been expanded, with the peers of its version. */
+export type UnpackedUpdate = { update: SharedUpdate; peerIds: PeerIds };
+
+/** The same update is sent to many sessions, not always in the same round. */
+const packedUpdates = new WeakMap<SharedUpdate, Uint8Array>();
+
 export function packUpdate(update: SharedUpdate): Uint8Array {
-  const bytes = new TextEncoder().encode(JSON.stringify(update));
   // Copy the result into its own buffer, because it is posted to another thread.
-  return bytes.length < PACKED_BYTES_MIN ? bytes : new Uint8Array(zstdCompressSync(bytes));
+  const bytes = packedUpdates.get(update) ?? new Uint8Array(pack(update));
+  packedUpdates.set(update, bytes);
+  return bytes;
 }
 
-/** Decodes an update from a manager, without validating its shape. Returns undefined if it cannot be decoded. */
-export function unpackUpdate(packed: Uint8Array): SharedUpdate | undefined {
-  const isPacked = packed[0] === ZSTD_START;
+export function packRound({ updates, messages }: DispatchRound): DispatchedRound {
+  const plain: DispatchedRound["plain"] = [];
+  const sessionIds: string[] = [];
+  const parts: Uint8Array[] = [];
+  for (const { sessionId, format, message } of messages) {
+    if (format === "compact" && !message.put.some(needsMainThread)) {
+      sessionIds.push(sessionId);
+      parts.push(pack(message));
+    } else plain.push({ sessionId, message });
+  }
+  const lengths = parts.map(({ length }) => length);
+  return {
+    shared: updates.map((one) => ({ ...one, steps: one.steps.map(packUpdate) })),
+    plain,
+    packed: { sessionIds, lengths, bytes: new Uint8Array(Buffer.concat(parts)) },
+  };
+}
+
+/** The main thread reads a node's settings, and has the keys that decrypt secrets and registry credentials. */
+function needsMainThread({ kind, body }: AssignmentItem): boolean {
+  if (kind === "task") return body.spec.ContainerSpec.PullOptions !== undefined;
+  return kind !== "config";
+}
+
+function pack(value: SharedUpdate | AssignmentsMessage): Uint8Array {
+  const bytes = Buffer.from(JSON.stringify(value));
+  return bytes.length < PACKED_BYTES_MIN ? bytes : zstdCompressSync(bytes);
+}
+
+/**
+ * Decodes an update from a manager, without validating its shape. `peerIds` must belong to the version that the node
+ * has. Returns undefined if the update cannot be decoded.
+ */
+export function unpackUpdate(packed: Uint8Array, peerIds: PeerIds): UnpackedUpdate | undefined {
   try {
-    const bytes = isPacked
-      ? zstdDecompressSync(packed, { maxOutputLength: UPDATE_BYTES_MAX })
-      : packed;
-    return JSON.parse(new TextDecoder().decode(bytes)) as SharedUpdate;
+    return expandUnnamed(unpack(packed) as SharedUpdate, peerIds);
   } catch {
-    // Decompression and parsing throw several kinds of error, all of which mean invalid input.
+    // Decompression, parsing and expansion throw several kinds of error, all of which mean invalid input.
     return undefined;
   }
+}
+
+/** Decodes a node-specific message, which the caller must validate. Returns undefined if it cannot be decoded. */
+export function unpackMessage(packed: Uint8Array): unknown {
+  try {
+    return unpack(packed);
+  } catch {
+    // As above, every error means invalid input.
+    return undefined;
+  }
+}
+
+function unpack(packed: Uint8Array): unknown {
+  const isPacked = packed[0] === ZSTD_START;
+  const bytes = isPacked
+    ? zstdDecompressSync(packed, { maxOutputLength: UPDATE_BYTES_MAX })
+    : packed;
+  return JSON.parse(new TextDecoder().decode(bytes));
 }

@@ -29,6 +29,11 @@ export const OWN_LEVEL = typeof SHOAL_LEVEL === "number" ? SHOAL_LEVEL : 3;
  * updates, separately from its own tasks. See core/dispatcher/shared-table.ts.
  */
 export const SHARED_UPDATES_LEVEL = 2;
+/**
+ * From this feature level on, a node receives the endpoints of large services without names, and its own assignments
+ * compressed. See core/dispatcher/shared-updates.ts.
+ */
+export const COMPACT_UPDATES_LEVEL = 3;
 /** From this feature level on, a peer accepts large RPC messages in chunks. */
 export const CHUNKED_MESSAGES_LEVEL = 2;
 /**

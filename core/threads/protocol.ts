@@ -8,7 +8,12 @@
  */
 import type { NodeMeshIdentity } from "../allocator/node-index.ts";
 import type { ShutdownReason } from "../dispatcher/absence.ts";
-import type { AssignmentsMessage, CachedAssignments } from "../dispatcher/assignment.ts";
+import type {
+  AssignmentsMessage,
+  CachedAssignments,
+  EndpointEntry,
+  EndpointQuery,
+} from "../dispatcher/assignment.ts";
 import type { ErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
@@ -293,6 +298,8 @@ export type StateInput =
   | { type: "farewell"; nodeId: NodeId; farewell: ShutdownReason }
   /** Leader only: asks what a node whose host is shutting down must wait for. The response has the same type. */
   | { type: "shutdown-progress"; nodeId: NodeId }
+  /** Leader only: searches the tasks of large services. Response: `{ type: "endpoints" }`. */
+  | { type: "find-endpoints"; query: EndpointQuery }
   /**
    * Sent every PULSE_MS while this node is the leader. It shows that the main thread is responsive and can receive
    * heartbeats from nodes.
@@ -325,6 +332,7 @@ export type StateResponse =
   | { type: "ready"; appliedIndex: RaftIndex; rebuiltBecause?: string }
   | { type: "session"; heartbeatPeriodMs: number }
   | { type: "shutdown-progress"; progress: ShutdownProgress }
+  | { type: "endpoints"; endpoints: EndpointEntry[] }
   | { type: "places"; places: NodeMeshIdentity[] }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array }
   | { type: "done" };
@@ -334,6 +342,19 @@ export type ChangedTasks = {
   serviceId: ServiceId;
   index: RaftIndex;
   states: Map<TaskId, TaskState | undefined>;
+};
+
+/**
+ * The messages of one dispatcher round (leader/worker-update.ts). The main thread must send `shared` first. A session
+ * has at most one message in `plain` and `packed` together.
+ */
+export type DispatchedRound = {
+  /** Encoded updates of the data that all nodes receive. Each session must be sent its steps in order. */
+  shared: { sessionIds: string[]; steps: Uint8Array[] }[];
+  /** The node-specific messages that are for older nodes, or that the main thread must read or decrypt. */
+  plain: { sessionId: string; message: AssignmentsMessage }[];
+  /** The other node-specific messages, encoded and concatenated. */
+  packed: { sessionIds: string[]; lengths: number[]; bytes: Uint8Array };
 };
 
 export type StateOutput =
@@ -353,13 +374,7 @@ export type StateOutput =
       tasks?: ChangedTasks[];
     }
   | { type: "restored"; index: RaftIndex }
-  /** An assignment message for a node. The main thread must forward these messages to the node's session in order. */
-  | { type: "assignments"; sessionId: string; message: AssignmentsMessage }
-  /**
-   * Encoded updates of the data that all nodes receive, such as services and endpoints (leader/worker-update.ts). The
-   * main thread must send them in order to each of the sessions.
-   */
-  | { type: "shared"; sessionIds: string[]; steps: Uint8Array[] }
+  | ({ type: "dispatched" } & DispatchedRound)
   /** The dispatcher has closed the session, for example because the node was removed or opened a newer session. */
   | { type: "session-end"; sessionId: string; reason: string }
   /** The cluster requires a feature level that this binary does not support, so no more entries are applied. */

@@ -445,6 +445,12 @@ const NOTE_TABLE = {
     body: z.object({ sessionId: shortText, message: assignmentsMessage }),
     isBulk: true,
   },
+  /** Like `assignments`, but encoded (core/leader/worker-update.ts). Nodes up to version 0.2.0 do not know it. */
+  "packed-assignments": {
+    role: "manager",
+    body: z.object({ sessionId: shortText, packed: bytes }),
+    isBulk: true,
+  },
   /**
    * Leader to node: an update to the data that is identical for all nodes, such as services and task endpoints
    * (core/leader/worker-update.ts).

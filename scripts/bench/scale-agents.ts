@@ -5,13 +5,10 @@
  */
 import { startSession } from "../../agent/node/session/session.ts";
 import { systemRandom } from "../../agent/host/random.ts";
-import type {
-  AssignmentItem,
-  AssignmentsMessage,
-  SharedUpdate,
-} from "../../core/dispatcher/assignment.ts";
+import type { AssignmentItem, AssignmentsMessage } from "../../core/dispatcher/assignment.ts";
+import type { PeerIds } from "../../core/dispatcher/unnamed-endpoints.ts";
 import { ClusterError } from "../../core/errors.ts";
-import { unpackUpdate } from "../../core/leader/worker-update.ts";
+import { type UnpackedUpdate, unpackUpdate } from "../../core/leader/worker-update.ts";
 import type { TaskState, TaskStatus } from "../../core/objects/task.ts";
 import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
@@ -97,11 +94,11 @@ async function join(start: AgentsStart, caCertificatePem: string, at: number) {
 }
 
 /** All hosts receive the same shared updates, so this process decodes each only once. */
-const unpacked = new Map<string, SharedUpdate | undefined>();
+const unpacked = new Map<string, UnpackedUpdate | undefined>();
 const UNPACKED_MAX = 100;
-function unpackOnce(step: Uint8Array): SharedUpdate | undefined {
+function unpackOnce(step: Uint8Array, peerIds: PeerIds): UnpackedUpdate | undefined {
   const key = `${step.length} ${Bun.hash(step)}`;
-  const known = unpacked.get(key) ?? unpackUpdate(step);
+  const known = unpacked.get(key) ?? unpackUpdate(step, peerIds);
   unpacked.set(key, known);
   for (const oldest of unpacked.keys()) {
     if (unpacked.size <= UNPACKED_MAX) break;

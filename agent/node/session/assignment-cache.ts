@@ -10,8 +10,9 @@ import {
   type AssignmentsMessage,
   type CachedAssignments,
   payloadName,
-  type SharedUpdate,
 } from "../../../core/dispatcher/assignment.ts";
+import type { PeerIds } from "../../../core/dispatcher/unnamed-endpoints.ts";
+import type { UnpackedUpdate } from "../../../core/leader/worker-update.ts";
 import { PAYLOADS_MAX } from "../../../net/rpc/limits.ts";
 
 export type AssignmentCache = {
@@ -20,13 +21,15 @@ export type AssignmentCache = {
    * node already has.
    */
   begin(): { held?: CachedAssignments };
+  /** Returns the peers of the version that the next update builds on, which are needed to decode it. */
+  peerIds(): PeerIds;
   /**
    * Applies an update to the cluster-wide assignments, which are the same for all nodes. Returns one of:
    * - the message to pass to the worker threads
    * - undefined, if the update is buffered until this node's own assignments arrive
    * - "gap", if an earlier update is missing
    */
-  step(update: SharedUpdate, generation: number): AssignmentsMessage | "gap" | undefined;
+  step(unpacked: UnpackedUpdate, generation: number): AssignmentsMessage | "gap" | undefined;
   /**
    * Applies an update that the leader sent to this node only, such as a change to its tasks. Returns the message to
    * pass on to the worker threads.
@@ -39,12 +42,13 @@ type Change = Pick<AssignmentsMessage, "put" | "removed">;
  * Updates to the state that all nodes receive, merged into one while a session with the leader is opening.
  * `isFullState` is true if the result replaces the whole state. `mark` is the state's version after these updates.
  */
-type Opening = Change & { isFullState: boolean; mark: string | undefined };
+type Opening = Change & { isFullState: boolean; mark: string | undefined; peerIds: PeerIds };
 
 /** Creates an empty cache. */
 export function createAssignmentCache(): AssignmentCache {
   /** The version of the state that all nodes receive from the leader, as last passed to the worker threads. */
   let mark: string | undefined;
+  let peerIds: PeerIds = new Map();
   /**
    * The keys of the assignments that are specific to this node. For a secret or config, the value is its versioned name
    * (`payloadName`). The node reports these names so that the leader does not resend the data.
@@ -63,21 +67,28 @@ export function createAssignmentCache(): AssignmentCache {
 
   return {
     begin: () => {
-      opening = { put: [], removed: [], isFullState: false, mark };
+      opening = { put: [], removed: [], isFullState: false, mark, peerIds };
       if (mark === undefined) return {};
       const payloads = [...nodeItems.values()].filter((name) => name !== undefined);
       return { held: { mark, payloads: payloads.slice(0, PAYLOADS_MAX) } };
     },
-    step: (update, generation) => {
+    peerIds: () => opening?.peerIds ?? peerIds,
+    step: ({ update, peerIds: peerIdsAfter }, generation) => {
       const { from, to, put, removed } = update;
       if (from !== undefined && from !== (opening ?? { mark }).mark) return "gap";
       if (opening) {
         const isFullState = from === undefined;
         const change = isFullState ? { put, removed } : mergeChanges(opening, update);
-        opening = { ...change, isFullState: isFullState || opening.isFullState, mark: to };
+        opening = {
+          ...change,
+          isFullState: isFullState || opening.isFullState,
+          mark: to,
+          peerIds: peerIdsAfter,
+        };
         return undefined;
       }
       mark = to;
+      peerIds = peerIdsAfter;
       const ack = update.isAckWanted ? { isAckWanted: true as const } : {};
       return { type: "incremental", generation, put, removed, ...ack };
     },
@@ -98,7 +109,7 @@ export function createAssignmentCache(): AssignmentCache {
         return message;
       }
       opening = undefined;
-      mark = buffered.mark;
+      ({ mark, peerIds } = buffered);
       const { kept = [], ...fields } = message;
       const remainingKeys = new Set([...kept, ...message.put.map(({ key }) => key)]);
       const removedKeys = [...nodeItems.keys()].filter((key) => !remainingKeys.has(key));
@@ -117,6 +128,7 @@ export function createAssignmentCache(): AssignmentCache {
 
 /** Merges two consecutive assignment changes into one. */
 function mergeChanges(first: Change, { put, removed }: Change): Change {
+  if (first.put.length + first.removed.length === 0) return { put, removed };
   const items = new Map(first.put.map((item) => [item.key, item]));
   const removedKeys = new Set(first.removed);
   for (const key of removed) {

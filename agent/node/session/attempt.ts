@@ -1,5 +1,5 @@
 /** Opens a session with the leader over an established connection, and runs that session until it ends. */
-import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
+import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { RpcMethods } from "../../../net/rpc/methods.ts";
 import type { RpcConnection } from "../../../net/rpc/peer.ts";
@@ -28,7 +28,7 @@ export type OpenSession = {
 export type AttemptDeps = {
   cache: AssignmentCache;
   managers: KnownManagers;
-  unpack: ((step: Uint8Array) => SharedUpdate | undefined) | undefined;
+  unpack: typeof unpackUpdate | undefined;
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
   /** Called when the leader has accepted the session, before any assignment is delivered. */
   onOpen(session: OpenSession, response: RpcMethods["session-open"]["result"]): void;
@@ -100,6 +100,9 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   connection.onClose((reason, error) => end({ reason, error }));
   connection.onNote("assignments", ({ sessionId, message }) =>
     inSession(sessionId, () => generations.take(message)),
+  );
+  connection.onNote("packed-assignments", ({ sessionId, packed }) =>
+    inSession(sessionId, () => generations.takePacked(packed)),
   );
   // Updates that are broadcast to all nodes carry no session ID. They apply to whichever session uses this connection.
   connection.onNote("shared", ({ step }) => inSession(undefined, () => generations.step(step)));

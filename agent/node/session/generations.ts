@@ -3,7 +3,9 @@
  * (generation). The first message must contain all assignments. The session is closed if a number is skipped, or if the
  * leader reports a message that never arrives. The next session then resynchronizes.
  */
-import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
+import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
+import { unpackMessage, type unpackUpdate } from "../../../core/leader/worker-update.ts";
+import { assignmentsMessage } from "../../../net/rpc/schemas.ts";
 import type { AssignmentCache } from "./assignment-cache.ts";
 
 const LOST_AFTER_MS = 60_000;
@@ -11,6 +13,8 @@ const LOST_AFTER_MS = 60_000;
 export type Generations = {
   /** Processes a message addressed to this node. */
   take(message: AssignmentsMessage): void;
+  /** Like `take`, for an encoded message. */
+  takePacked(packed: Uint8Array): void;
   /** Processes an encoded assignment update that the leader broadcast to all nodes. */
   step(step: Uint8Array): void;
   /**
@@ -26,7 +30,7 @@ export type Generations = {
  */
 export function followGenerations(options: {
   cache: AssignmentCache;
-  unpack(step: Uint8Array): SharedUpdate | undefined;
+  unpack: typeof unpackUpdate;
   deliver(message: AssignmentsMessage, generation: number): void;
   onGap(reason: string): void;
 }): Generations {
@@ -37,21 +41,27 @@ export function followGenerations(options: {
    * `sinceMs` is when the wait for the next message began.
    */
   let waitingSince: { generation: number; sinceMs: number } | undefined;
+  const take = (message: AssignmentsMessage) => {
+    if (message.generation <= generation) return;
+    const isFirst = generation === 0 && !message.isOwn;
+    if (message.generation !== generation + 1 || (isFirst && message.type !== "complete")) {
+      onGap(
+        `assignment messages arrived out of order: generation ${message.generation} (${message.type}) came after ${generation}`,
+      );
+      return;
+    }
+    generation = message.generation;
+    deliver(cache.take(message), generation);
+  };
   return {
-    take: (message) => {
-      if (message.generation <= generation) return;
-      const isFirst = generation === 0 && !message.isOwn;
-      if (message.generation !== generation + 1 || (isFirst && message.type !== "complete")) {
-        onGap(
-          `assignment messages arrived out of order: generation ${message.generation} (${message.type}) came after ${generation}`,
-        );
-        return;
-      }
-      generation = message.generation;
-      deliver(cache.take(message), generation);
+    take,
+    takePacked: (packed) => {
+      const parsed = assignmentsMessage.safeParse(unpackMessage(packed));
+      if (parsed.success) take(parsed.data);
+      else onGap("failed to decode this node's assignments from the leader");
     },
     step: (step) => {
-      const update = options.unpack(step);
+      const update = options.unpack(step, cache.peerIds());
       if (!update) {
         onGap("failed to decode a cluster update from the leader");
         return;

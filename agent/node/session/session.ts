@@ -12,8 +12,9 @@
  */
 import { assert } from "../../../core/assert.ts";
 import { withJitterMs } from "../../../core/back-off.ts";
-import type { AssignmentsMessage, SharedUpdate } from "../../../core/dispatcher/assignment.ts";
+import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
 import { ClusterError, reasonOf } from "../../../core/errors.ts";
+import type { unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { NodeDescription } from "../../../core/objects/node.ts";
 import type { Random } from "../../../core/random.ts";
 import { crash } from "../../../core/threads/crash.ts";
@@ -52,7 +53,7 @@ export type SessionDeps = {
    */
   onAssignments(message: AssignmentsMessage, applied: () => void): void;
   /** Decodes an assignment update that the leader broadcast to all nodes. @default unpackUpdate */
-  unpack?(step: Uint8Array): SharedUpdate | undefined;
+  unpack?: typeof unpackUpdate;
   /** Called when the leader's list of managers changes. */
   onManagers(managers: ManagerAddress[]): void;
   /** Called with the list of Raft members whenever a response from the leader includes that list. */

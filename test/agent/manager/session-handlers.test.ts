@@ -117,6 +117,11 @@ test.each([
   const body = { heartbeatPeriodMs: 4_000, isHeartbeatScaled: true } as NodeSettings;
   const put = [{ key: "settings/n1", kind: "settings" as const, body }];
   const message = { type: "incremental" as const, generation: 2, put, removed: [] };
-  sessions.onStateOutput({ type: "assignments", sessionId: answer?.sessionId ?? "", message });
+  sessions.onStateOutput({
+    type: "dispatched",
+    shared: [],
+    plain: [{ sessionId: answer?.sessionId ?? "", message }],
+    packed: { sessionIds: [], lengths: [], bytes: new Uint8Array() },
+  });
   expect(ticks.at(-1)).toBe(ms);
 });

@@ -1,22 +1,14 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
-import { createAssignmentCache } from "../../../agent/node/session/assignment-cache.ts";
-import type { AssignmentItem, AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
-import {
-  applyAssignments,
-  assignmentsFor,
-  diffAssignments,
-} from "../../../core/dispatcher/assignments.ts";
+import { assignmentsFor, diffAssignments } from "../../../core/dispatcher/assignments.ts";
 import {
   addReceiver,
   createDispatch,
-  type Dispatch,
   dispatchRound,
   dropReceiver,
 } from "../../../core/dispatcher/dispatch.ts";
 import { createRecentChanges } from "../../../core/dispatcher/recent.ts";
 import { isHeld } from "../../../core/dispatcher/withdrawal.ts";
-import { packUpdate, unpackUpdate } from "../../../core/leader/worker-update.ts";
 import type { Change, StoreAction } from "../../../core/store/action.ts";
 import { apply } from "../../../core/store/apply.ts";
 import { createMemoryRows } from "../../../core/store/memory-rows.ts";
@@ -32,42 +24,7 @@ import {
   taskStatus,
 } from "../store/objects.ts";
 import { proposals } from "../store/random-actions.ts";
-
-/** Tracks the assignments that a node holds as its session delivers them. `isOld` simulates a 0.1.0 node. */
-function simulatedNode(nodeId: string, isOld: boolean) {
-  let items = new Map<string, AssignmentItem>();
-  let generation = 0;
-  let holding = createAssignmentCache();
-  const give = (message: AssignmentsMessage) => {
-    expect(message.generation).toBe(generation);
-    items = applyAssignments(items, message);
-  };
-  return {
-    items: () => items,
-    open: (dispatch: Dispatch) => {
-      dropReceiver(dispatch, nodeId);
-      generation = 0;
-      if (isOld) holding = createAssignmentCache();
-      const { held = { mark: "", payloads: [] } } = holding.begin();
-      addReceiver(dispatch, nodeId, { nodeId, held: isOld ? undefined : held });
-    },
-    step: (bytes: Uint8Array) => {
-      expect(isOld).toBe(false);
-      generation += 1;
-      const update = unpackUpdate(bytes);
-      if (!update) throw new Error("A step that cannot be read");
-      const message = holding.step(update, generation);
-      if (message === "gap") throw new Error("A step that does not follow");
-      if (message) give(message);
-    },
-    take: (message: AssignmentsMessage) => {
-      generation += 1;
-      expect(message.isOwn ?? false).toBe(!isOld);
-      if (generation === 1 && isOld) expect(message.type).toBe("complete");
-      give(holding.take(message));
-    },
-  };
-}
+import { deliver, type SimulatedNode, simulatedNode } from "./simulated-node.ts";
 
 const ATTACHED = { networkId: "net1", address: "10.0.0.2/24", aliases: [] };
 
@@ -88,7 +45,7 @@ describe("dispatchRound()", () => {
           ];
           let recent = createRecentChanges();
           let dispatch = createDispatch(rows, recent, 0);
-          const nodes = new Map<string, ReturnType<typeof simulatedNode>>();
+          const nodes = new Map<string, SimulatedNode>();
           let changes: Change[] = [];
           for (const [i, proposal] of list.entries()) {
             rows.setIndex(i + 1);
@@ -107,10 +64,10 @@ describe("dispatchRound()", () => {
               changes = [];
               for (const node of nodes.values()) node.open(dispatch);
             }
-            // One more node connects in each of the first rounds. Some run 0.1.0.
+            // One more node connects in each of the first rounds. Some run older versions.
             const nodeId = `n${i / perRound + 1}`;
             if (rows.node(nodeId) && !nodes.has(nodeId)) {
-              nodes.set(nodeId, simulatedNode(nodeId, nodes.size % 3 === 2));
+              nodes.set(nodeId, simulatedNode(nodeId, 3 - (nodes.size % 3)));
               nodes.get(nodeId)?.open(dispatch);
             }
             const broken = nodes.get(`n${chance - 5}`);
@@ -119,13 +76,7 @@ describe("dispatchRound()", () => {
             const isStep = i * 1_000 >= dispatch.nextStepMs;
             const round = dispatchRound(dispatch, rows, changes, i * 1_000);
             changes = [];
-            for (const { sessionIds, steps } of round.updates) {
-              for (const id of sessionIds) {
-                for (const step of steps) nodes.get(id)?.step(packUpdate(step));
-              }
-            }
-            for (const { sessionId, message } of round.messages)
-              nodes.get(sessionId)?.take(message);
+            deliver(round, nodes);
             expect(isStep).toBe(true);
             for (const [id, node] of nodes) {
               if (!rows.node(id)) {

@@ -5,7 +5,7 @@ import type { Change } from "../../../core/store/action.ts";
 const entry = (index: number, proposalId: string, ...ids: string[]) => ({
   outcomes: [{ proposalId, outcome: { type: "applied", index, droppedCount: 0 } as const }],
   // Only these fields are read.
-  changes: ids.map((id) => ({ index, table: "task", id }) as unknown as Change),
+  changes: ids.map((id) => ({ index, table: "node", id, object: { id } }) as unknown as Change),
 });
 const idsOf = (touched: { id: string }[] | undefined) => touched?.map(({ id }) => id);
 

@@ -11,7 +11,7 @@ const updateOf = (count: number): SharedUpdate => ({
 
 test("updates of any size survive packing, and large ones are compressed", () => {
   for (const count of [0, 3, 5_000]) {
-    expect(unpackUpdate(packUpdate(updateOf(count)))).toEqual(updateOf(count));
+    expect(unpackUpdate(packUpdate(updateOf(count)), new Map())?.update).toEqual(updateOf(count));
   }
   const large = updateOf(5_000);
   expect(packUpdate(large).length).toBeLessThan(JSON.stringify(large).length / 4);
@@ -20,6 +20,6 @@ test("updates of any size survive packing, and large ones are compressed", () =>
 test("unreadable bytes unpack to undefined", () => {
   const packed = packUpdate(updateOf(5_000));
   for (const bytes of [packed.subarray(0, 100), new Uint8Array(), Uint8Array.of(0x28, 1, 2)]) {
-    expect(unpackUpdate(bytes)).toBeUndefined();
+    expect(unpackUpdate(bytes, new Map())).toBeUndefined();
   }
 });

@@ -6,12 +6,15 @@ import { MessageChannel, Worker } from "node:worker_threads";
 import { type WorkerClient, workerClient } from "../../../agent/host/worker-client.ts";
 import { applyAssignments, type AssignmentSet } from "../../../core/dispatcher/assignments.ts";
 import { ClusterError } from "../../../core/errors.ts";
+import { unpackMessage } from "../../../core/leader/worker-update.ts";
+import { assignmentsMessage } from "../../../net/rpc/schemas.ts";
 import { OWN_LEVEL } from "../../../core/store/levels.ts";
 import {
   type ConsensusToState,
   PULSE_MS,
   type StateResponse,
   type StateInput,
+  type DispatchedRound,
   type StateOutput,
   type StateToConsensus,
 } from "../../../core/threads/protocol.ts";
@@ -65,6 +68,15 @@ function waiter() {
   };
 }
 
+function messagesOf({ plain, packed }: DispatchedRound): DispatchedRound["plain"] {
+  let end = 0;
+  const unpacked = packed.sessionIds.map((sessionId, at) => {
+    const bytes = packed.bytes.subarray(end, (end += packed.lengths[at] ?? 0));
+    return { sessionId, message: assignmentsMessage.parse(unpackMessage(bytes)) };
+  });
+  return [...plain, ...unpacked];
+}
+
 /**
  * Starts a real state worker thread. The test stands in for Raft with a single-member log that commits each proposal
  * immediately, unless it is set to lose them.
@@ -109,9 +121,13 @@ async function startWorker(dir: string, log: Uint8Array[] = []) {
     outputs.push(output);
     if (output.type === "applied") {
       for (const { proposalId, outcome } of output.outcomes) outcomes.set(proposalId, outcome);
-    } else if (output.type === "assignments") {
-      const before = assignments.get(output.sessionId) ?? new Map();
-      assignments.set(output.sessionId, applyAssignments(before, output.message));
+    } else if (output.type === "dispatched") {
+      for (const { sessionId, message } of messagesOf(output)) {
+        assignments.set(
+          sessionId,
+          applyAssignments(assignments.get(sessionId) ?? new Map(), message),
+        );
+      }
     }
     wake();
   });
@@ -398,10 +414,10 @@ describe("state worker", () => {
     expect(await refusalOf(report(taskStatus("failed"), "b"))).toBe("not-found");
     const echoes = worker.outputs.filter(
       (output) =>
-        output.type === "assignments" &&
-        output.message.put.some(
-          (item) => item.kind === "task" && item.body.status.state === "running",
-        ),
+        output.type === "dispatched" &&
+        messagesOf(output)
+          .flatMap(({ message }) => message.put)
+          .some((item) => item.kind === "task" && item.body.status.state === "running"),
     );
     expect(echoes).toEqual([]);
   });

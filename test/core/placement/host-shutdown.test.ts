@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { assert } from "../../../core/assert.ts";
+import { createWithdrawals } from "../../../core/dispatcher/withdrawal.ts";
 import { shutdownProgress } from "../../../core/dispatcher/shutdown-progress.ts";
 import { PLANNERS } from "../../../core/leader/planners.ts";
 import type { ShutdownPhase } from "../../../core/objects/host-shutdown.ts";
@@ -83,7 +84,7 @@ function world(options: ServiceOptions & { hasVolume?: boolean }, others = ["n2"
     update: () => updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:2"), nowMs),
     changeN1: (fields: Partial<NodeObject>) => set(cluster, "node", "n1", fields, nowMs),
     drain: () => setAvailability(cluster, "n1", "drain", nowMs),
-    awaited: () => shutdownProgress(view, new Map(), "n1").services,
+    awaited: () => shutdownProgress(view, createWithdrawals(), "n1").services,
     desiredNodes: () =>
       view.tasksByService("web").flatMap((task) => (shouldRun(task) ? [task.nodeId] : [])),
     runningNodes: () => runningTasks(view, "web").map(({ nodeId }) => nodeId),

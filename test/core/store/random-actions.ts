@@ -55,6 +55,7 @@ const serviceSpec = fc
   })
   .map((spec) => ({
     Name: spec.name,
+    Mode: { Replicated: {} },
     TaskTemplate: taskSpec(
       { Secrets: spec.secrets.map((SecretID) => ({ SecretID })) },
       { Networks: spec.networks.map((Target) => ({ Target, Aliases: ["db"] })) },

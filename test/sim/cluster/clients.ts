@@ -14,6 +14,7 @@ import { crash } from "../../../core/threads/crash.ts";
 import { chooseSubnet } from "../../../core/allocator/ipam.ts";
 import { ClusterError } from "../../../core/errors.ts";
 import { newId } from "../../../core/ids.ts";
+import { SUBSET_LABEL } from "../../../core/objects/subset.ts";
 import { clusterLevel } from "../../../core/store/levels.ts";
 import type { NodeObject, NodeSpec } from "../../../core/objects/node.ts";
 import type { ServiceSpec } from "../../../core/objects/service.ts";
@@ -58,6 +59,8 @@ const ZONES = ["a", "b"];
 const STATEFUL_NAME = "s2";
 /** The service that depends on the stateful one. */
 const WAITING_NAME = "s3";
+/** These services are large above a few tasks, so scaling takes them across the threshold in both directions. */
+const SUBSETS: Record<string, string> = { s1: "1", s2: "2", s4: "3" };
 const MARK = "sim.mark";
 const TOUCH = "touch";
 const NOTE = "note";
@@ -156,10 +159,12 @@ function drawSpec(
     "node.labels.zone==b",
     "node.role==worker",
   ]);
+  const subset = SUBSETS[name];
   return {
     Name: name,
     Labels: {
       ...(isStartFirst ? { [START_FIRST_LABEL]: "1" } : {}),
+      ...(subset ? { [SUBSET_LABEL]: subset } : {}),
       ...(isStateful ? { [STATEFUL_LABEL]: "true" } : {}),
       ...(name === WAITING_NAME ? { [DEPENDS_ON_LABEL]: `${STATEFUL_NAME}:healthy` } : {}),
     },

@@ -4,18 +4,22 @@
  */
 import { unreachable } from "../../../../core/assert.ts";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
+import { SUBSET_LABEL } from "../../../../core/objects/subset.ts";
 import type { Task } from "../../../../core/objects/task.ts";
+import { COMPACT_UPDATES_LEVEL } from "../../../../core/store/levels.ts";
 import type { History } from "../history.ts";
 import { isDead, isPlaced } from "./task-rules.ts";
+
+type CheckedNode = { nodeId: string; level: number };
 
 /** Returns the differences between the node's assignments and the expected ones. */
 export function assignmentDifferences(
   history: History,
-  nodeId: string,
+  node: CheckedNode,
   items: ReadonlyMap<string, AssignmentItem>,
 ): string[] {
   const differences: string[] = [];
-  const expected = expectedItems(history, nodeId);
+  const expected = expectedItems(history, node);
   for (const [key, text] of expected) {
     const item = items.get(key);
     if (!item) differences.push(`lacks ${key}`);
@@ -28,8 +32,10 @@ export function assignmentDifferences(
 }
 
 /** Returns the expected assignment keys, each with a summary of the fields to compare. */
-function expectedItems(history: History, nodeId: string): Map<string, string> {
+function expectedItems(history: History, { nodeId, level }: CheckedNode): Map<string, string> {
   const items = new Map<string, string>();
+  const subsetOf = (serviceId: string) =>
+    level < COMPACT_UPDATES_LEVEL ? undefined : expectedSubset(history, serviceId);
   for (const node of history.nodes.values()) {
     // A node is not a peer until its first session has verified its address.
     if (node.description) items.set(`peer/${node.id}`, node.dataPathAddr);
@@ -40,7 +46,7 @@ function expectedItems(history: History, nodeId: string): Map<string, string> {
   for (const service of history.services.values()) {
     if (!service.endpoint) continue;
     const vips = service.endpoint.virtualIps.map((vip) => vip.address);
-    items.set(`service/${service.id}`, vips.join());
+    items.set(`service/${service.id}`, `${vips.join()} ${subsetOf(service.id)}`);
   }
   for (const task of history.tasks.values()) {
     const isForgotten = task.desiredState === "remove" && isDead(task);
@@ -48,10 +54,21 @@ function expectedItems(history: History, nodeId: string): Map<string, string> {
     if (task.nodeId === nodeId && wasPlaced && !isForgotten) {
       items.set(`task/${task.id}`, taskFacts(task));
     }
-    const addresses = addressesOf(task);
-    if (isPlaced(task) && addresses !== "") items.set(`endpoint/${task.id}`, addresses);
+    const first = task.networks?.find(({ address }) => address);
+    if (!isPlaced(task) || !first) continue;
+    const isNamed = subsetOf(task.serviceId) === undefined;
+    const id = isNamed ? task.id : `${first.address}@${first.networkId}`;
+    items.set(`endpoint/${id}`, `${task.serviceId} ${task.nodeId} ${addressesOf(task)}`);
   }
   return items;
+}
+
+/** Simulated services are small, so only their label can make them large. */
+function expectedSubset(history: History, serviceId: string): number | undefined {
+  const spec = history.services.get(serviceId)?.spec;
+  const limit = Number(spec?.Labels?.[SUBSET_LABEL]);
+  const size = spec?.Mode.Global ? history.nodes.size : (spec?.Mode.Replicated?.Replicas ?? 1);
+  return size > limit ? limit : undefined;
 }
 
 function factsOf(item: AssignmentItem): string {
@@ -61,11 +78,13 @@ function factsOf(item: AssignmentItem): string {
     case "network":
       return item.body.subnet ?? "";
     case "service":
-      return item.body.virtualIps.map((vip) => vip.address).join();
+      return `${item.body.virtualIps.map((vip) => vip.address).join()} ${item.body.subset}`;
     case "task":
       return taskFacts(item.body);
-    case "endpoint":
-      return item.body.addresses.map(({ address }) => address).join();
+    case "endpoint": {
+      const { serviceId, nodeId, addresses } = item.body;
+      return `${serviceId} ${nodeId} ${addresses.map(({ address }) => address).join()}`;
+    }
     case "settings":
     case "secret":
     case "config":

@@ -32,7 +32,8 @@ export function convergenceDifferences(history: History, hosts: readonly SimHost
       differences.push(`${host.name} has applied ${rows.index} of ${history.lastIndex()}`);
     }
     const told = new Map([...host.meshTable, ...host.journal.items]);
-    for (const difference of assignmentDifferences(history, node.id, told)) {
+    const checked = { nodeId: node.id, level: host.level };
+    for (const difference of assignmentDifferences(history, checked, told)) {
       differences.push(`${host.name} ${difference}`);
     }
   }
