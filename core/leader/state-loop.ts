@@ -237,7 +237,7 @@ function startLeading(loop: Loop, term: number): void {
     random: loop.random,
     recent: loop.recent,
     propose: (id, data) => {
-      if (!loop.isHeld) loop.toConsensus({ type: "propose", id, data });
+      if (!loop.isHeld) loop.toConsensus({ type: "propose", id, data, term });
     },
     output: loop.toMain,
     time: { ...loop.time, wallMs: () => loop.time.wallMs() - loop.aheadMs },

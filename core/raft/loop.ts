@@ -177,8 +177,8 @@ export function startConsensusLoop(deps: ConsensusLoopDeps): ConsensusLoop {
         push({ type: "state-applied", index: message.index });
         break;
       case "propose": {
-        const { id, data } = message;
-        append(data, undefined, (error) => toState({ type: "proposal-refused", id, error }));
+        const { id, data, term } = message;
+        append(data, term, (error) => toState({ type: "proposal-refused", id, error }));
         break;
       }
       case "snapshot":

@@ -239,8 +239,11 @@ export type StateToConsensus =
   /** The first message. It gives the index of the last applied log entry. Later entries are then replayed. */
   | { type: "opened"; appliedIndex: RaftIndex }
   | { type: "applied"; index: RaftIndex }
-  /** A proposal from the leader's control loops. It may be lost without an error if leadership changes. */
-  | { type: "propose"; id: string; data: Uint8Array }
+  /**
+   * A proposal from the leader's control loops. It may be lost without an error if leadership changes. It is refused
+   * unless `term` is the current term, because it was planned without the entries of later terms.
+   */
+  | { type: "propose"; id: string; data: Uint8Array; term: number }
   | { type: "snapshot"; index: RaftIndex; data: Uint8Array };
 
 // ---- main ↔ state -----------------------------------------------------------------------------

@@ -39,7 +39,7 @@ type FakeState = {
   problems: string[];
   /** Proposals from this state machine that Raft did not accept. */
   refused: string[];
-  propose?(id: string, data: Uint8Array): void;
+  propose?(id: string, data: Uint8Array, term: number): void;
 };
 
 const dirs: string[] = [];
@@ -104,7 +104,7 @@ async function start(
 
 function serveState(port: MessagePort, state: FakeState): void {
   const post = (message: StateToConsensus) => port.postMessage(message);
-  state.propose = (id, data) => post({ type: "propose", id, data });
+  state.propose = (id, data, term) => post({ type: "propose", id, data, term });
   port.on("message", (posted: ConsensusToState | Uint8Array) => {
     const message: ConsensusToState =
       posted instanceof Uint8Array ? { type: "apply", entries: unpackEntries(posted) } : posted;
@@ -184,11 +184,14 @@ describe("consensus worker", () => {
   test("tells the state thread which of its proposals were not accepted", async () => {
     const node = await start("a", tempDir(), { bootstrap: { addr: "a:1" } });
     await until("it leads", () => node.status?.isLeader);
-    node.state.propose?.("small", new TextEncoder().encode("one"));
-    node.state.propose?.("big", new Uint8Array(PROPOSAL_BYTES_MAX + 1));
-    node.state.propose?.("next", new TextEncoder().encode("two"));
+    const term = node.status?.term ?? 0;
+    node.state.propose?.("small", new TextEncoder().encode("one"), term);
+    node.state.propose?.("big", new Uint8Array(PROPOSAL_BYTES_MAX + 1), term);
+    node.state.propose?.("stale", new TextEncoder().encode("of an earlier term"), term - 1);
+    node.state.propose?.("next", new TextEncoder().encode("two"), term);
     await until("both are applied", () => node.state.log.length === 2);
-    await until("the refusal is told", () => node.state.refused.length === 1);
+    await until("the refusals are told", () => node.state.refused.length === 2);
+    expect(node.state.log).toEqual(["one", "two"]);
     expect(node.state.refused[0]).toStartWith("big: Cannot propose: the size of 4194305 bytes");
   });
 
