@@ -16,7 +16,6 @@ const ID_LENGTH = 25;
 
 /** Returns a random ID: 25 base-36 characters from 17 random bytes. Source: SwarmKit identity/randomid.go. */
 export function newId(random: Random): string {
-  let value = 0n;
-  for (const byte of random.bytes(17)) value = (value << 8n) | BigInt(byte);
+  const value = BigInt(`0x${random.bytes(17).toHex()}`);
   return value.toString(36).padStart(ID_LENGTH, "0").slice(-ID_LENGTH);
 }

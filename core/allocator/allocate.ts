@@ -21,7 +21,7 @@ import {
   updateService,
   updateTask,
 } from "../placement/plan-draft.ts";
-import { compareTasks, shouldRun } from "../placement/slot.ts";
+import { waitingTasks } from "../placement/slot.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
 import { address6Field } from "./address6.ts";
@@ -46,10 +46,7 @@ export const planAllocation: Planner = (input) => {
   const services = input.view
     .services()
     .filter((service) => service.endpoint?.specVersion !== service.specVersion);
-  const tasks = input.view
-    .tasks()
-    .filter((task) => task.status.state === "new" && shouldRun(task))
-    .sort(compareTasks);
+  const tasks = waitingTasks(input, "new");
   if (services.length === 0 && tasks.length === 0) return closeDraft(draft);
 
   const pools = openAddressPools(input.view);

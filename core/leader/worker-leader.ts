@@ -43,7 +43,8 @@ import { newId } from "../ids.ts";
 import { planAll } from "./merge-plans.ts";
 import { startReports } from "./status-reports.ts";
 import { packRound } from "./worker-update.ts";
-import type { TaskStatus } from "../objects/task.ts";
+import { isUpdateActive } from "../objects/service.ts";
+import { isTaskDead, type TaskStatus } from "../objects/task.ts";
 import type { Plan, Planner } from "../store/plan.ts";
 import { PULSE_MS, type StateOutput } from "../threads/protocol.ts";
 import { COMPACT_UPDATES_LEVEL, SHARED_UPDATES_LEVEL } from "../store/levels.ts";
@@ -51,6 +52,7 @@ import { encodeProposal } from "../store/proposal.ts";
 import type { Random } from "../random.ts";
 import type { Change, StoreAction } from "../store/action.ts";
 import { splitPlan } from "../store/cut-plan.ts";
+import { createIdleCache } from "../store/idle-cache.ts";
 import type { AppliedBatch } from "../store/sqlite-store.ts";
 import type { ClusterView } from "../store/view.ts";
 import { findEndpoints } from "../dispatcher/shared-table.ts";
@@ -63,6 +65,12 @@ import type { ShutdownProgress } from "../objects/host-shutdown.ts";
  */
 const PLAN_DEBOUNCE_MS = 15;
 const PLAN_DELAY_MS_MAX = 200;
+/**
+ * Tasks that start as planned rarely need a new plan. After a run, such changes wait this many times as long as the run
+ * took, up to the maximum, so that planning uses a tenth of the thread while a large rollout finishes.
+ */
+const ROUTINE_PAUSE_FACTOR = 9;
+const ROUTINE_PAUSE_MS_MAX = 2_000;
 const PLAN_TIMEOUT_MS = 2_000;
 /**
  * If the store rejects every action that the control loops proposed, the loops run again after this delay. They run
@@ -309,7 +317,7 @@ export function startLeader(deps: LeaderDeps): Leader {
       if (batch.changes.length > 0) dispatching.schedule(batch.changes);
       const proposalIds = batch.outcomes.map((outcome) => outcome.proposalId);
       reports.applied(proposalIds);
-      planning.applied(proposalIds, batch.changes.length > 0);
+      planning.applied(proposalIds, batch.changes);
     },
     refused: (proposalId, error) => {
       reports.refused(proposalId, error);
@@ -369,6 +377,7 @@ function startDispatching({ view, time, output }: LeaderDeps, dispatch: Dispatch
 function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
   const { wallMs, monotonicMs, after } = deps.time;
   const electedMs = monotonicMs();
+  const idleCache = createIdleCache(deps.view);
   const inFlight = new Set<string>();
   /** True if the state has changed since the planners last ran. */
   let isDirty = false;
@@ -380,12 +389,15 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
    * thread pauses for as long as the run took, so that it has time to apply Raft entries.
    */
   let earliestMs = 0;
+  /** The earliest time at which routine changes cause the next run. */
+  let routineEarliestMs = 0;
   /**
    * True if the last run only updated node statuses and skipped the control loops, because a down node had reconnected.
    */
   let wasReconnectOnly = false;
   let cancelPlan: (() => void) | undefined;
   let cancelWake: (() => void) | undefined;
+  let cancelRoutine: (() => void) | undefined;
   let cancelTimeout: (() => void) | undefined;
 
   const planIn = (delayMs: number) => {
@@ -403,6 +415,8 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
     }
     isDirty = false;
     cancelWake?.();
+    cancelRoutine?.();
+    cancelRoutine = undefined;
     const nowMs = wallMs();
     const startedMs = monotonicMs();
     const nodeStatusActions = planSessions();
@@ -418,9 +432,12 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
           nowMs,
           random: deps.random,
           leaderForMs: startedMs - electedMs,
+          idleCache,
         });
     const endedMs = monotonicMs();
     earliestMs = endedMs + Math.min(endedMs - startedMs, PLAN_DELAY_MS_MAX);
+    routineEarliestMs =
+      endedMs + Math.min((endedMs - startedMs) * ROUTINE_PAUSE_FACTOR, ROUTINE_PAUSE_MS_MAX);
     const actions = [...nodeStatusActions, ...planned.actions];
     if (planned.wakeAtMs !== undefined) {
       const waitMs = Math.min(Math.max(planned.wakeAtMs - nowMs, WAKE_MS_MIN), WAKE_MS_MAX);
@@ -474,7 +491,8 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
       markDirty();
       if (inFlight.size === 0) planIn(0);
     },
-    applied: (proposalIds: readonly string[], hasChanges: boolean) => {
+    applied: (proposalIds: readonly string[], changes: readonly Change[]) => {
+      const hasChanges = changes.length > 0;
       if (hasChanges) markDirty();
       let hasOwnProposal = false;
       for (const id of proposalIds) if (inFlight.delete(id)) hasOwnProposal = true;
@@ -486,6 +504,11 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
         if (!isDirty) planIn(PLAN_RETRY_MS);
         else planIn(roundCount < PLAN_ROUNDS_UNDELAYED_MAX ? 0 : PLAN_DELAY_MS_MAX);
       } else if (hasChanges) {
+        const pauseMs = routineEarliestMs - monotonicMs();
+        if (pauseMs > PLAN_DEBOUNCE_MS && changes.every((change) => isRoutine(deps.view, change))) {
+          cancelRoutine ??= after(pauseMs, () => planIn(0));
+          return;
+        }
         const latestMs = firstDirtyMs + PLAN_DELAY_MS_MAX - monotonicMs();
         planIn(Math.max(0, Math.min(PLAN_DEBOUNCE_MS, latestMs)));
       }
@@ -502,9 +525,19 @@ function startPlanning(deps: LeaderDeps, planSessions: () => StoreAction[]) {
     stop: () => {
       cancelPlan?.();
       cancelWake?.();
+      cancelRoutine?.();
       cancelTimeout?.();
     },
   };
+}
+
+/** Reports whether the change only shows a task starting as planned. The next step of an update waits for that. */
+function isRoutine(view: ClusterView, change: Change): boolean {
+  if (change.table !== "task" || change.kind !== "update") return false;
+  const { desiredState, status, serviceId } = change.object;
+  if (desiredState !== "running" || isTaskDead(status.state) || status.hasExited) return false;
+  const service = view.service(serviceId);
+  return service !== undefined && !isUpdateActive(service);
 }
 
 /** Reports whether the action brings a node back from the state `down`. */

@@ -312,6 +312,11 @@ export function taskName(
   return `${task.serviceName}.${shownSlot(task) ?? task.nodeId ?? ""}.${task.id}`;
 }
 
+/** Reports whether the task is in the state `new` or `pending`. Its node, if it has one, does not know it yet. */
+export function isUnassigned({ status }: Pick<Task, "status">): boolean {
+  return status.state === "new" || status.state === "pending";
+}
+
 /** Reports whether the scheduler or allocator has rejected the task, so that waiting longer is pointless. */
 export function isUnschedulable({ status }: Pick<Task, "status">): boolean {
   return !taskStateAtLeast(status.state, "assigned") && status.err !== undefined;

@@ -20,7 +20,13 @@ import type { ClusterView } from "../store/view.ts";
 import { isServing } from "../placement/availability.ts";
 import { matchesConstraints } from "../placement/constraint.ts";
 import { capacityOf, namesOf, reservationsOf } from "../placement/node-info.ts";
-import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
+import {
+  closeDraft,
+  openDraft,
+  type PlanDraft,
+  planUnlessIdle,
+  updateTask,
+} from "../placement/plan-draft.ts";
 import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { strandedTasks } from "./engine-outage.ts";
 
@@ -58,43 +64,44 @@ function isLimited(view: ClusterView, task: Task): boolean {
 
 export const planConstraintEnforcement: Planner = (input) => {
   const draft = openDraft(input);
-  for (const node of input.view.nodes()) {
-    const stop = (task: Task, err: string) => evict(draft, task, err);
-    const stranded = strandedTasks(draft, node);
-    for (const task of stranded) stop(task, `${UNFIT} cannot start it: the Docker Engine is down`);
-    if (node.spec.Availability !== "active") continue;
-    const tasks = input.view
-      .tasksByNode(node.id)
-      .filter((task) => !task.isStandby && !stranded.includes(task));
-    if (tasks.length === 0) continue;
-    const verdicts = new Map<string, boolean>();
-    const ended: Task[] = [];
-    const cutOff: Task[] = [];
-    const lack = node.encryption?.lack;
-    const reserving: Task[] = [];
-    for (const task of tasks) {
-      if (lack !== undefined && isPlaced(task) && isOnEncrypted(input.view, task)) {
-        cutOff.push(task);
-        continue;
-      }
-      const constraints = task.spec.Placement?.Constraints ?? [];
-      const isReserving = task.spec.Resources?.Reservations !== undefined;
-      // A pinned task that is still pending would otherwise wait forever for a node that no longer matches.
-      const isWaiting =
-        task.isPinned === true && shouldRun(task) && task.status.state === "pending";
-      if ((constraints.length === 0 && !isReserving) || !(isPlaced(task) || isWaiting)) continue;
-      const key = constraints.join("\n");
-      const isMatch = verdicts.get(key) ?? matchesConstraints(constraints, node);
-      verdicts.set(key, isMatch);
-      if (!isMatch && !isLimited(input.view, task)) ended.push(task);
-      else if (isReserving && !isWaiting) reserving.push(task);
-    }
-    ended.push(...tasksOverCapacity(node, reserving));
-    for (const task of ended) evictForConstraints(draft, task);
-    for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
-  }
+  for (const node of input.view.nodes()) planUnlessIdle(draft, node, planNode);
   return closeDraft(draft);
 };
+
+function planNode(draft: PlanDraft, node: NodeObject): void {
+  const stop = (task: Task, err: string) => evict(draft, task, err);
+  const stranded = strandedTasks(draft, node);
+  for (const task of stranded) stop(task, `${UNFIT} cannot start it: the Docker Engine is down`);
+  if (node.spec.Availability !== "active") return;
+  const tasks = draft.view
+    .tasksByNode(node.id)
+    .filter((task) => !task.isStandby && !stranded.includes(task));
+  if (tasks.length === 0) return;
+  const verdicts = new Map<string, boolean>();
+  const ended: Task[] = [];
+  const cutOff: Task[] = [];
+  const lack = node.encryption?.lack;
+  const reserving: Task[] = [];
+  for (const task of tasks) {
+    if (lack !== undefined && isPlaced(task) && isOnEncrypted(draft.view, task)) {
+      cutOff.push(task);
+      continue;
+    }
+    const constraints = task.spec.Placement?.Constraints ?? [];
+    const isReserving = task.spec.Resources?.Reservations !== undefined;
+    // A pinned task that is still pending would otherwise wait forever for a node that no longer matches.
+    const isWaiting = task.isPinned === true && shouldRun(task) && task.status.state === "pending";
+    if ((constraints.length === 0 && !isReserving) || !(isPlaced(task) || isWaiting)) continue;
+    const key = constraints.join("\n");
+    const isMatch = verdicts.get(key) ?? matchesConstraints(constraints, node);
+    verdicts.set(key, isMatch);
+    if (!isMatch && !isLimited(draft.view, task)) ended.push(task);
+    else if (isReserving && !isWaiting) reserving.push(task);
+  }
+  ended.push(...tasksOverCapacity(node, reserving));
+  for (const task of ended) evictForConstraints(draft, task);
+  for (const task of cutOff) stop(task, `${UNFIT} can no longer encrypt: ${lack}`);
+}
 
 function isOnEncrypted(view: PlanInput["view"], task: Task): boolean {
   return (task.networks ?? []).some(({ networkId }) => {

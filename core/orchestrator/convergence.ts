@@ -67,8 +67,10 @@ function runningSinceMs(
   stoppedIds?: ReadonlySet<TaskId>,
 ): UnixMs | undefined {
   const times: UnixMs[] = [];
+  const failureRatio = service.spec.UpdateConfig?.MaxFailureRatio ?? 0;
   let count = 0;
-  for (const slot of slots) {
+  // The highest slots were filled last, so they are the most likely to end the loop early.
+  for (const slot of slots.toReversed()) {
     const active = slot.tasks.filter(
       (task) =>
         shouldRun(task) &&
@@ -80,9 +82,11 @@ function runningSinceMs(
     const proof = active.find(isTaskAlive) ?? finishedTask(view, service, slot);
     if (proof) times.push(proof.updatedAtMs);
     if (proof || active.some(isPlaced) || slot.tasks.some(countsAsAttempt)) count += 1;
+    // The remaining slots cannot make up for these, so a rollout need not read them in every round.
+    if (count - times.length > slots.length * failureRatio) return undefined;
   }
-  const tolerated = Math.floor(count * (service.spec.UpdateConfig?.MaxFailureRatio ?? 0));
-  return times.sort((a, b) => a - b)[Math.max(1, count - tolerated) - 1];
+  const tolerated = Math.floor(count * failureRatio);
+  return Float64Array.from(times).sort()[Math.max(1, count - tolerated) - 1];
 }
 
 /** Returns the slot's last task if it exited successfully and is not meant to be restarted. */

@@ -12,7 +12,13 @@
 import type { Service } from "../objects/service.ts";
 import type { Planner } from "../store/plan.ts";
 import { nodeFit } from "../placement/node-fit.ts";
-import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
+import {
+  closeDraft,
+  openDraft,
+  type PlanDraft,
+  planUnlessIdle,
+  updateTask,
+} from "../placement/plan-draft.ts";
 import { markStableSlots } from "./canary.ts";
 import { planConvergence } from "./convergence.ts";
 import { planSlotRestart } from "./restart.ts";
@@ -22,7 +28,7 @@ import { planUpdate } from "./update.ts";
 export const planGlobal: Planner = (input) => {
   const draft = openDraft(input);
   for (const service of input.view.services()) {
-    if (service.spec.Mode.Global) planService(draft, service);
+    if (service.spec.Mode.Global) planUnlessIdle(draft, service, planService);
   }
   return closeDraft(draft);
 };

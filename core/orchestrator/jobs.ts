@@ -21,7 +21,7 @@
  * to global jobs, a global job also runs on nodes that join later, and completed tasks of earlier runs are removed.
  */
 import { isScheduled } from "../objects/job-schedule.ts";
-import { completionsOf, type Service, TASKS_PER_SERVICE_MAX } from "../objects/service.ts";
+import { completionsOf, isJob, type Service, TASKS_PER_SERVICE_MAX } from "../objects/service.ts";
 import { TASK_STATE_ORDER, type Task } from "../objects/task.ts";
 import type { Planner } from "../store/plan.ts";
 import type { ClusterView } from "../store/view.ts";
@@ -31,6 +31,7 @@ import {
   waitDeadline,
   openDraft,
   type PlanDraft,
+  planUnlessIdle,
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
@@ -50,13 +51,17 @@ import {
 export const planJobs: Planner = (input) => {
   const draft = openDraft(input);
   for (const service of input.view.services()) {
-    if (isBeforeFirstRun(input.view, service)) continue;
-    const completions = completionsOf(service.spec);
-    if (completions) planReplicatedJob(draft, service, completions);
-    else if (service.spec.Mode.GlobalJob) planGlobalJob(draft, service);
+    if (isJob(service.spec)) planUnlessIdle(draft, service, planJob);
   }
   return closeDraft(draft);
 };
+
+function planJob(draft: PlanDraft, service: Service): void {
+  if (isBeforeFirstRun(draft.view, service)) return;
+  const completions = completionsOf(service.spec);
+  if (completions) planReplicatedJob(draft, service, completions);
+  else planGlobalJob(draft, service);
+}
 
 /** Reports whether a cron job is still waiting for its first run. Creating a cron job does not start a run. */
 function isBeforeFirstRun(view: ClusterView, service: Service): boolean {

@@ -30,11 +30,12 @@ import {
   closeDraft,
   openDraft,
   type PlanDraft,
+  planUnlessIdle,
   updateTask,
   wakeAt,
 } from "../placement/plan-draft.ts";
 import { countsAsAttempt, exitedOnItsOwn } from "../placement/may-restart.ts";
-import { compareTasks, shouldRun, slotKeyOf } from "../placement/slot.ts";
+import { compareTasks, shouldRun } from "../placement/slot.ts";
 import { isPlaced } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import { waitsForHost } from "../placement/host-shutdown.ts";
@@ -53,37 +54,59 @@ const HISTORY_DURING_UPDATE_MIN = 3;
 
 export const planReaping: Planner = (input) => {
   const draft = openDraft(input);
-  const slots = new Map<string, Task[]>();
-  const orphans = new Map<Task, string>();
-  for (const task of input.view.tasks()) {
-    if (planRemoval(draft, task) || task.desiredState === "remove" || task.isStandby) continue;
-    const key = `${task.serviceId}/${slotKeyOf(task)}`;
-    const slot = slots.get(key);
-    if (slot) slot.push(task);
-    else slots.set(key, [task]);
+  const { view } = input;
+  let taskCount = 0;
+  for (const service of view.services()) {
+    planUnlessIdle(draft, service, reapService);
+    taskCount += view.tasksByService(service.id).length + view.standbysByService(service.id).length;
   }
-  for (const tasks of slots.values()) {
-    for (const task of tasks) {
-      const why = orphanedBy(draft, task);
-      if (why === undefined || (isDisconnected(input.view, task) && !isServed(input.view, tasks)))
-        continue;
-      orphans.set(task, why);
+  if (taskCount < view.tasks().length) {
+    const leftOver = view.tasks().filter(({ serviceId }) => !view.service(serviceId));
+    for (const tasks of Map.groupBy(leftOver, ({ serviceId }) => serviceId).values()) {
+      reapTasks(draft, tasks);
     }
-    reapHistory(draft, tasks, orphans);
-  }
-  for (const [task, err] of orphans) {
-    const { nowMs } = input;
-    updateTask(draft, task, {
-      status: { state: "orphaned", atMs: nowMs, message: "orphaned", err },
-    });
   }
   return closeDraft(draft);
 };
 
+function reapService(draft: PlanDraft, { id }: Service): void {
+  reapTasks(draft, draft.view.tasksByService(id));
+  reapTasks(draft, draft.view.standbysByService(id));
+}
+
+/** Reaps tasks that belong to one service. */
+function reapTasks(draft: PlanDraft, all: readonly Task[]): void {
+  const { view, nowMs } = draft;
+  const serviceId = all[0]?.serviceId ?? "";
+  const isServiceGone = serviceId !== "" && !view.service(serviceId);
+  const kept = all.filter(
+    (task) =>
+      !planRemoval(draft, task, isServiceGone) && task.desiredState !== "remove" && !task.isStandby,
+  );
+  const orphans = new Map<Task, string>();
+  for (const task of kept) {
+    const why = orphanedBy(draft, task);
+    if (why !== undefined) orphans.set(task, why);
+  }
+  // A service that is being rolled out for the first time has no history yet.
+  if (orphans.size === 0 && kept.every(shouldRun)) return;
+  const limitMin = limitOf(view, serviceId, 0);
+  for (const tasks of Map.groupBy(kept, (task) => task.slot || task.nodeId).values()) {
+    for (const task of orphans.size > 0 ? tasks : []) {
+      if (isDisconnected(view, task) && !isServed(view, tasks)) orphans.delete(task);
+    }
+    if (tasks.length > limitMin) reapHistory(draft, tasks, orphans);
+  }
+  for (const [task, err] of orphans) {
+    updateTask(draft, task, {
+      status: { state: "orphaned", atMs: nowMs, message: "orphaned", err },
+    });
+  }
+}
+
 /** Handles a task that is to be removed or whose service is gone. Returns true if it planned an action for the task. */
-function planRemoval(draft: PlanDraft, task: Task): boolean {
+function planRemoval(draft: PlanDraft, task: Task, isServiceGone: boolean): boolean {
   const { view } = draft;
-  const isServiceGone = task.serviceId !== "" && !view.service(task.serviceId);
   if (task.desiredState !== "remove" && !isServiceGone) return false;
   const isNodeGone = task.nodeId !== undefined && !view.node(task.nodeId);
   if (isOver(task) || isNodeGone || orphanedBy(draft, task) !== undefined) {

@@ -29,6 +29,7 @@ import {
   closeDraft,
   openDraft,
   type PlanDraft,
+  planUnlessIdle,
   takeNewTaskBudget,
   updateTask,
 } from "../placement/plan-draft.ts";
@@ -36,6 +37,7 @@ import { planSlotRestart } from "./restart.ts";
 import {
   createTask,
   releaseHeldTasks,
+  shouldRun,
   type Slot,
   slotsOf,
   activeTasksIn,
@@ -47,15 +49,14 @@ import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 export const planReplicated: Planner = (input) => {
   const draft = openDraft(input);
   for (const service of input.view.services()) {
-    const replicas = replicasOf(service.spec);
-    if (replicas === undefined) continue;
-    // Cap the number of tasks. The API enforces this limit, but a service created by an older version may exceed it.
-    planService(draft, service, Math.min(replicas, TASKS_PER_SERVICE_MAX));
+    if (replicasOf(service.spec) !== undefined) planUnlessIdle(draft, service, planService);
   }
   return closeDraft(draft);
 };
 
-function planService(draft: PlanDraft, service: Service, replicas: number): void {
+function planService(draft: PlanDraft, service: Service): void {
+  // Cap the number of tasks. The API enforces this limit, but a service created by an older version may exceed it.
+  const replicas = Math.min(replicasOf(service.spec) ?? 0, TASKS_PER_SERVICE_MAX);
   const slots = slotsOf(draft.view.tasksByService(service.id));
   planPinnedNodes(draft, service, slots);
   const hasHomes = isStateful(service.spec);
@@ -94,18 +95,22 @@ function planService(draft: PlanDraft, service: Service, replicas: number): void
 }
 
 /**
- * Reports whether the slot needs no work: it has a single, up-to-date, live task on a usable node. Nearly all slots of
- * a large service are like that, so skipping them keeps planning cheap.
+ * Reports whether the slot needs no work: it has a single, up-to-date, live task on a usable node, and any earlier tasks
+ * are only history. Nearly all slots of a large service are like that, so skipping them keeps planning cheap.
  */
 function isQuiet(
   view: ClusterView,
   service: Service,
   { tasks, removedTasks: leaving }: Slot,
 ): boolean {
-  const [task] = tasks;
-  if (task === undefined || tasks.length > 1 || leaving.length > 0) return false;
+  const task = tasks.at(-1);
+  if (task === undefined || leaving.length > 0) return false;
   const { desiredState, specVersion, status, nodeId } = task;
   if (desiredState !== "running" || specVersion !== service.specVersion) return false;
+  // A replacement counts towards the parallelism of drains and updates until it is running.
+  if (tasks.length > 1 && (status.state !== "running" || tasks.find(shouldRun) !== task)) {
+    return false;
+  }
   if (isTaskDead(status.state) || nodeId === undefined) return false;
   const node = view.node(nodeId);
   if (shutdownPhaseOf(node) !== undefined) return false;
@@ -119,14 +124,16 @@ function fill(
   slots: readonly Slot[],
   { replicas, missingCanaries }: { replicas: number; missingCanaries: number },
 ): void {
+  const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
+  if (allMissing <= 0) return;
   const stable = stableServiceOf(service) ?? service;
   let createdCount = 0;
-  const byNumber = new Map(slots.map((slot) => [slot.number, slot]));
+  const byNumber = new Map<number, Slot>();
+  for (const slot of slots) byNumber.set(slot.number, slot);
   const isInTurn = isStateful(service.spec) && isOrdered(service.spec.Labels);
-  const allMissing = replicas - slots.filter((slot) => slot.tasks.length > 0).length;
   // A stateful service that starts its slots in order creates one task at a time, so it does not count against the
   // limit on new tasks per orchestrator run.
-  let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, Math.max(0, allMissing));
+  let missing = isInTurn ? allMissing : takeNewTaskBudget(draft, allMissing);
   let isHeld = false;
   for (let number = 1; missing > 0; number += 1) {
     const slot = byNumber.get(number) ?? {

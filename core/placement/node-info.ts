@@ -50,6 +50,7 @@ export type NodeInfo = {
   slotReservations: Map<string, SlotReservation>;
 };
 
+const NO_AMOUNTS: Amounts = new Map();
 const GENERIC_PREFIX = "generic/";
 
 export function failureKey(serviceId: ServiceId, specVersion: RaftIndex): string {
@@ -100,9 +101,7 @@ export function observeNodes(
   // Deduplicate failures, since each is recorded by the failed task and again by its successors.
   const seen = new Set<string>();
   const tasks = view.tasks().filter((task) => !task.isStandby);
-  const replaced = new Set(
-    tasks.map((task) => (isWaitingToStart(task) ? task.replaces : undefined)),
-  );
+  const replaced = new Set(tasks.filter(isWaitingToStart).map((task) => task.replaces));
   for (const task of tasks) {
     for (const { taskId, nodeId } of failuresUpTo(task, nowMs)) {
       const failures = infos.get(nodeId)?.failures;
@@ -187,8 +186,8 @@ export function capacityOf(node: NodeObject): Amounts {
 /** Returns the spec's resource reservations, omitting zero amounts. */
 export function reservationsOf(spec: TaskSpec): Amounts {
   const reservations = spec.Resources?.Reservations;
+  if (!reservations) return NO_AMOUNTS;
   const amounts = new Map<string, number>();
-  if (!reservations) return amounts;
   if (reservations.NanoCPUs) amounts.set("nanoCpus", reservations.NanoCPUs);
   if (reservations.MemoryBytes) amounts.set("memoryBytes", reservations.MemoryBytes);
   for (const [kind, amount] of genericAmounts(reservations.GenericResources ?? [])) {

@@ -51,6 +51,30 @@ export function closeDraft(draft: PlanDraft): Plan {
 }
 
 /**
+ * Plans one service or node, unless `planObject` had nothing to do for it last time and its inputs are unchanged
+ * (store/idle-cache.ts). `planObject` must be a top-level function, and must read the state only through `draft.view`.
+ */
+export function planUnlessIdle<T extends object>(
+  draft: PlanDraft,
+  object: T,
+  planObject: (draft: PlanDraft, object: T) => void,
+): void {
+  const { idleCache, view, nowMs, wakeAtMs: othersWakeAtMs } = draft;
+  if (!idleCache) return planObject(draft, object);
+  const wakeAtMs = idleCache.plan({ planner: planObject, object, nowMs }, (recordingView) => {
+    const count = draft.actions.length + draft.reasons.length;
+    draft.view = recordingView;
+    draft.wakeAtMs = undefined;
+    planObject(draft, object);
+    const isIdle = draft.actions.length + draft.reasons.length === count;
+    return { isIdle, wakeAtMs: draft.wakeAtMs };
+  });
+  draft.view = view;
+  draft.wakeAtMs = othersWakeAtMs;
+  if (wakeAtMs !== undefined) wakeAt(draft, wakeAtMs);
+}
+
+/**
  * Returns how many of a service's `missing` tasks to create now, and deducts them from the run's budget of new tasks.
  * One service gets up to half of the remaining budget.
  */

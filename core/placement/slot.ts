@@ -19,6 +19,7 @@ import {
   taskStateAtLeast,
 } from "../objects/task.ts";
 import { failuresUpTo } from "./node-info.ts";
+import type { PlanInput } from "../store/plan.ts";
 import type { ClusterView, TaskView } from "../store/view.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
 import { waitDeadline, type PlanDraft, updateTask, wakeAt } from "./plan-draft.ts";
@@ -76,26 +77,35 @@ export function slotKeyOf(task: Pick<Task, "slot" | "nodeId">): string {
 
 /** Groups a service's tasks into slots, sorted by slot number and then by node ID. */
 export function slotsOf(tasks: readonly Task[]): Slot[] {
-  const slots = new Map<string, Slot>();
+  // Numbered slots are kept in a sparse array, which needs no sorting.
+  const numbered = new Array<Slot>(tasks.length + 1);
+  const byNode = new Map<string, Slot>();
   for (const task of tasks) {
-    const key = slotKeyOf(task);
-    let slot = slots.get(key);
+    let slot = task.slot > 0 ? numbered[task.slot] : byNode.get(slotKeyOf(task));
     if (!slot) {
-      slot = { key, number: task.slot, tasks: [], removedTasks: [] };
+      slot = { key: slotKeyOf(task), number: task.slot, tasks: [], removedTasks: [] };
       if (task.slot === 0 && task.nodeId !== undefined) slot.nodeId = task.nodeId;
-      slots.set(key, slot);
+      if (task.slot > 0) numbered[task.slot] = slot;
+      else byNode.set(slot.key, slot);
     }
     (task.desiredState === "remove" ? slot.removedTasks : slot.tasks).push(task);
   }
-  for (const slot of slots.values()) slot.tasks.sort(compareTasks);
-  return [...slots.values()].sort(
-    (a, b) => a.number - b.number || (a.key < b.key ? -1 : a.key > b.key ? 1 : 0),
-  );
+  const slots = [...byNode.values()].sort((a, b) => (a.key < b.key ? -1 : 1));
+  numbered.forEach((slot) => void slots.push(slot));
+  for (const slot of slots) if (slot.tasks.length > 1) slot.tasks.sort(compareTasks);
+  return slots;
 }
 
 /** Reports whether the task should run, now or after a delay. Also returns true for a job task that has completed. */
 export function shouldRun(task: Task): boolean {
   return task.desiredState !== "shutdown" && task.desiredState !== "remove";
+}
+
+/** Returns the tasks in `state` that should run, oldest first, including those that this round creates. */
+export function waitingTasks({ view, newTasks = [] }: PlanInput, state: "new" | "pending"): Task[] {
+  return [...view.unassignedTasks(), ...newTasks]
+    .filter((task) => task.status.state === state && shouldRun(task))
+    .sort(compareTasks);
 }
 
 /**

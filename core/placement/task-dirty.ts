@@ -43,9 +43,29 @@ export function isOutdated(service: Service, task: Task): boolean {
   if (task.specVersion === service.specVersion) return false;
   const { state } = task.status;
   const isPulled = taskStateAtLeast(state, "ready") && !isTaskDead(state);
-  const desired = comparable(service.spec.TaskTemplate, isPulled);
-  if (!isSameSpec(comparable(task.spec, isPulled), desired)) return true;
+  if (!isSameContainer(task.spec, service.spec.TaskTemplate, isPulled)) return true;
   return task.ports !== undefined && !hasPorts(task.ports, service.spec.EndpointSpec?.Ports ?? []);
+}
+
+/**
+ * The last comparison of each task spec. Tasks share their spec (store/shared-values.ts), so a rolling update compares
+ * each old version once, instead of several times per task and round.
+ */
+const comparisons = new WeakMap<
+  TaskSpec,
+  { desired: TaskSpec; pulled?: boolean; unpulled?: boolean }
+>();
+
+function isSameContainer(spec: TaskSpec, desired: TaskSpec, isPulled: boolean): boolean {
+  let known = comparisons.get(spec);
+  if (known?.desired !== desired) {
+    known = { desired };
+    comparisons.set(spec, known);
+  }
+  return (known[isPulled ? "pulled" : "unpulled"] ??= isSameSpec(
+    comparable(spec, isPulled),
+    comparable(desired, isPulled),
+  ));
 }
 
 /** Reports whether changing a service's spec from `a` to `b` leaves its tasks as they are, as scaling does. */

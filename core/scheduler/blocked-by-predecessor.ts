@@ -14,6 +14,8 @@ import { observeCapacity } from "./reserved-capacity.ts";
 const capacityCache = new WeakMap<PlanInput, Map<NodeId, NodeInfo>>();
 
 function capacityByNode(plan: PlanInput): Map<NodeId, NodeInfo> {
+  // The capacity may have been read while another service was planned.
+  plan.idleCache?.bypass();
   const capacity = capacityCache.get(plan) ?? observeCapacity(plan.view, plan.nowMs);
   capacityCache.set(plan, capacity);
   return capacity;

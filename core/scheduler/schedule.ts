@@ -15,7 +15,7 @@ import { isSlotStopped } from "../objects/stateful.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
 import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
-import { compareTasks, shouldRun } from "../placement/slot.ts";
+import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
 import type { Planner } from "../store/plan.ts";
@@ -44,10 +44,7 @@ type Draft = PlanDraft & { places: DataPlaces };
 
 export const planSchedule: Planner = (input) => {
   const draft = { ...openDraft(input), places: findDataPlaces(input.view) };
-  const pending = input.view
-    .tasks()
-    .filter((task) => task.status.state === "pending" && shouldRun(task))
-    .sort(compareTasks);
+  const pending = waitingTasks(input, "pending");
   if (pending.length === 0) return closeDraft(draft);
 
   const infos = observeCapacity(input.view, input.nowMs);

@@ -134,6 +134,26 @@ function taskAddresses(task: Task): string[] {
   return claims;
 }
 
+/**
+ * Reports whether `next` is known to have the claims and references of `before`. That is true for most writes in a
+ * rollout, which only advance a task's status, so these writes need not check or index them again.
+ */
+export function hasSameClaims<T extends TableName>(
+  table: T,
+  next: Tables[T],
+  before: Tables[T] | undefined,
+): boolean {
+  if (table !== "task" || !before) return false;
+  // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
+  const a = next as Task;
+  const b = before as Task;
+  return (
+    a.networks === b.networks &&
+    holdsAddresses(a) === holdsAddresses(b) &&
+    shouldRun(a) === shouldRun(b)
+  );
+}
+
 /** Returns the objects that this object references, without duplicates. */
 export function referencesOf<T extends TableName>(table: T, object: Tables[T]): ObjectKey[] {
   // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.

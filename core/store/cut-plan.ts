@@ -92,8 +92,9 @@ export function splitPlan(
   return result;
 }
 
-/** Returns a rejected copy of the task, with its spec and labels stripped. */
-function rejectedTask(task: Draft<"task">, err: string): Draft<"task"> {
+/** Returns a rejected copy of the task, with its spec, labels, networks and ports stripped. */
+function rejectedTask(draft: Draft<"task">, err: string): Draft<"task"> {
+  const { networks: _networks, ports: _ports, ...task } = draft;
   const { Image } = task.spec.ContainerSpec;
   return {
     ...task,
@@ -114,9 +115,10 @@ function isLarge(value: unknown): boolean {
   const measure = (item: unknown): void => {
     if (typeof item === "string") remaining -= item.length;
     if (typeof item !== "object" || item === null) return;
-    for (const [key, field] of Object.entries(item)) {
+    // Not `Object.entries`, which allocates for every field of every action.
+    for (const key in item) {
       remaining -= key.length + 1;
-      if (remaining > 0) measure(field);
+      if (remaining > 0) measure((item as Record<string, unknown>)[key]);
       if (remaining <= 0) return;
     }
   };

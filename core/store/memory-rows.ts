@@ -2,17 +2,27 @@
  * The replicated state in memory, used by the state worker, the simulator and tests.
  *
  * 1. Every list is sorted by ID, so a replica restored from a snapshot lists objects like one that replayed the log.
- * 2. A returned list never changes, because it is copied before the next write. The view itself is live.
+ * 2. A returned list never changes, and the same list is returned until one of its objects changes. The view itself is
+ *    live.
  * 3. Objects are replaced, never mutated, so an identical reference means that the object is unchanged.
  *
  * Validation is in apply.ts, and persistence is in sqlite-store.ts.
  */
 import { assert } from "../assert.ts";
 import type { RaftIndex } from "../ids.ts";
-import type { Task } from "../objects/task.ts";
+import { isUnassigned, type Task } from "../objects/task.ts";
 import type { TableName, Tables } from "./action.ts";
-import { type Claims, claimsOf, nameClaim, referencesOf, volumeNameClaim } from "./claims.ts";
+import {
+  type Claims,
+  claimsOf,
+  hasSameClaims,
+  nameClaim,
+  referencesOf,
+  volumeNameClaim,
+} from "./claims.ts";
 import type { ObjectKey, RowStore } from "./rows.ts";
+import { createTaskSharing } from "./shared-values.ts";
+import { positionOf, SortedObjects } from "./sorted-objects.ts";
 
 /** The tables in export and restore order. Referenced tables come first. */
 export const TABLE_NAMES = [
@@ -51,9 +61,11 @@ export function createMemoryRows(): MemoryRows {
   let tasksByService = new Map<string, SortedObjects<Task>>();
   let standbysByService = new Map<string, SortedObjects<Task>>();
   let tasksByNode = new Map<string, SortedObjects<Task>>();
+  let unassigned = new SortedObjects<Task>();
   let exclusive = new Map<string, ObjectKey>();
   let shared = new Map<string, Set<ObjectKey>>();
   let references = new Map<ObjectKey, Set<ObjectKey>>();
+  const shareValues = createTaskSharing();
 
   const table = <T extends TableName>(name: T): Table<T> => tables[name];
   const byName = <T extends "network" | "service" | "secret" | "config" | "stack">(
@@ -62,7 +74,7 @@ export function createMemoryRows(): MemoryRows {
   ) => {
     const holder = exclusive.get(nameClaim(name, text));
     if (holder === undefined) return undefined;
-    const object = table(name).byId.get(holder.slice(name.length + 1));
+    const object = table(name).get(holder.slice(name.length + 1));
     return object?.spec.Name === text ? object : undefined;
   };
 
@@ -74,12 +86,11 @@ export function createMemoryRows(): MemoryRows {
     for (const target of before.targets) dropFrom(references, target, key);
   };
 
-  const put = <T extends TableName>(name: T, object: Tables[T]) => {
+  const indexClaims = <T extends TableName>(name: T, object: Tables[T], before?: Tables[T]) => {
     // Compute everything that can throw on a malformed object first, so that a failure leaves the store unchanged.
     const key = `${name}/${object.id}`;
     const claims = claimsOf(name, object);
     const targets = referencesOf(name, object);
-    const before = table(name).byId.get(object.id);
     if (before) {
       unindex(key, { claims: claimsOf(name, before), targets: referencesOf(name, before) });
     }
@@ -93,12 +104,14 @@ export function createMemoryRows(): MemoryRows {
     }
     for (const claim of claims.shared) addTo(shared, claim, key);
     for (const target of targets) addTo(references, target, key);
-    table(name).byId.set(object.id, object);
-    insert(table(name).sorted, object);
-    if (name === "task") {
-      // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
-      indexTask(object as Task, before as Task | undefined);
-    }
+  };
+  const put = <T extends TableName>(name: T, object: Tables[T]) => {
+    const before = table(name).get(object.id);
+    // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
+    if (name === "task") shareValues(object as Task, before as Task | undefined);
+    if (!hasSameClaims(name, object, before)) indexClaims(name, object, before);
+    table(name).set(object);
+    if (name === "task") indexTask(object as Task, before as Task | undefined);
   };
   const byServiceOf = (task: Task) => (task.isStandby ? standbysByService : tasksByService);
   const indexTask = (task: Task, before: Task | undefined) => {
@@ -108,79 +121,83 @@ export function createMemoryRows(): MemoryRows {
     if (before?.nodeId !== undefined && before.nodeId !== task.nodeId) {
       drop(tasksByNode, before.nodeId, task);
     }
-    insert(entry(byServiceOf(task), task.serviceId), task);
-    if (task.nodeId !== undefined) insert(entry(tasksByNode, task.nodeId), task);
+    entry(byServiceOf(task), task.serviceId).set(task);
+    if (task.nodeId !== undefined) entry(tasksByNode, task.nodeId).set(task);
+    if (isUnassigned(task)) unassigned.set(task);
+    else if (before && isUnassigned(before)) unassigned.delete(task.id);
   };
 
   return {
     get index() {
       return index;
     },
-    cluster: () => table("cluster").sorted.list[0],
-    node: (id) => table("node").byId.get(id),
-    nodes: () => readList(table("node").sorted),
-    network: (id) => table("network").byId.get(id),
+    cluster: () => table("cluster").list()[0],
+    node: (id) => table("node").get(id),
+    nodes: () => table("node").list(),
+    network: (id) => table("network").get(id),
     networkByName: (name) => byName("network", name),
-    networks: () => readList(table("network").sorted),
-    service: (id) => table("service").byId.get(id),
+    networks: () => table("network").list(),
+    service: (id) => table("service").get(id),
     serviceByName: (name) => byName("service", name),
-    services: () => readList(table("service").sorted),
-    task: (id) => table("task").byId.get(id),
-    tasks: () => readList(table("task").sorted),
-    tasksByService: (id) => readList(tasksByService.get(id)),
-    standbysByService: (id) => readList(standbysByService.get(id)),
-    tasksByNode: (id) => readList(tasksByNode.get(id)),
-    secret: (id) => table("secret").byId.get(id),
+    services: () => table("service").list(),
+    task: (id) => table("task").get(id),
+    tasks: () => table("task").list(),
+    tasksByService: (id) => tasksByService.get(id)?.list() ?? EMPTY_LIST,
+    standbysByService: (id) => standbysByService.get(id)?.list() ?? EMPTY_LIST,
+    tasksByNode: (id) => tasksByNode.get(id)?.list() ?? EMPTY_LIST,
+    unassignedTasks: () => unassigned.list(),
+    secret: (id) => table("secret").get(id),
     secretByName: (name) => byName("secret", name),
-    secrets: () => readList(table("secret").sorted),
-    config: (id) => table("config").byId.get(id),
+    secrets: () => table("secret").list(),
+    config: (id) => table("config").get(id),
     configByName: (name) => byName("config", name),
-    configs: () => readList(table("config").sorted),
-    attachment: (id) => table("attachment").byId.get(id),
-    attachments: () => readList(table("attachment").sorted),
-    stack: (id) => table("stack").byId.get(id),
+    configs: () => table("config").list(),
+    attachment: (id) => table("attachment").get(id),
+    attachments: () => table("attachment").list(),
+    stack: (id) => table("stack").get(id),
     stackByName: (name) => byName("stack", name),
-    stacks: () => readList(table("stack").sorted),
-    volume: (id) => table("volume").byId.get(id),
-    volumes: () => readList(table("volume").sorted),
+    stacks: () => table("stack").list(),
+    volume: (id) => table("volume").get(id),
+    volumes: () => table("volume").list(),
     volumesByName: (name) =>
       [...(shared.get(volumeNameClaim(name)) ?? [])]
         .sort()
-        .flatMap((key) => table("volume").byId.get(key.slice("volume/".length)) ?? []),
-    volumesByNode: (id) => withPrefix(table("volume").sorted.list, id),
-    operation: (id) => table("operation").byId.get(id),
-    operations: () => readList(table("operation").sorted),
-    image: (id) => table("image").byId.get(id),
-    images: () => readList(table("image").sorted),
-    certificate: (id) => table("certificate").byId.get(id),
-    certificates: () => readList(table("certificate").sorted),
-    destination: (id) => table("destination").byId.get(id),
-    destinations: () => readList(table("destination").sorted),
-    silence: (id) => table("silence").byId.get(id),
-    silences: () => readList(table("silence").sorted),
+        .flatMap((key) => table("volume").get(key.slice("volume/".length)) ?? []),
+    volumesByNode: (id) => withPrefix(table("volume").list(), id),
+    operation: (id) => table("operation").get(id),
+    operations: () => table("operation").list(),
+    image: (id) => table("image").get(id),
+    images: () => table("image").list(),
+    certificate: (id) => table("certificate").get(id),
+    certificates: () => table("certificate").list(),
+    destination: (id) => table("destination").get(id),
+    destinations: () => table("destination").list(),
+    silence: (id) => table("silence").get(id),
+    silences: () => table("silence").list(),
 
-    get: (name, id) => table(name).byId.get(id),
+    get: (name, id) => table(name).get(id),
     put,
     delete: (name, id) => {
-      const before = table(name).byId.get(id);
+      const before = table(name).get(id);
       assert(before, `Cannot delete ${name}/${id}: the object does not exist`);
       unindex(`${name}/${id}`, {
         claims: claimsOf(name, before),
         targets: referencesOf(name, before),
       });
-      table(name).byId.delete(id);
-      remove(table(name).sorted, id);
+      table(name).delete(id);
       if (name === "task") {
         // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
         const task = before as Task;
         drop(byServiceOf(task), task.serviceId, task);
         if (task.nodeId !== undefined) drop(tasksByNode, task.nodeId, task);
+        if (isUnassigned(task)) unassigned.delete(id);
       }
     },
     exclusiveHolder: (claim) => exclusive.get(claim),
     // Sort the results, because a Set's insertion order differs between a replica that replayed the log and one
     // restored from a snapshot.
-    sharedHolders: (claim) => [...(shared.get(claim) ?? [])].sort(),
+    sharedHolders: (claim) =>
+      shared.has(claim) ? [...(shared.get(claim) ?? [])].sort() : EMPTY_LIST,
     referrers: (target) => [...(references.get(target) ?? [])].sort(),
     setIndex: (next) => {
       assert(
@@ -194,6 +211,7 @@ export function createMemoryRows(): MemoryRows {
       tasksByService = new Map();
       standbysByService = new Map();
       tasksByNode = new Map();
+      unassigned = new SortedObjects();
       exclusive = new Map();
       shared = new Map();
       references = new Map();
@@ -203,102 +221,44 @@ export function createMemoryRows(): MemoryRows {
   };
 }
 
-type Table<T extends TableName> = {
-  byId: Map<string, Tables[T]>;
-  sorted: SortedObjects<Tables[T]>;
-};
+type Table<T extends TableName> = SortedObjects<Tables[T]>;
 
 function emptyTables(): { [T in TableName]: Table<T> } {
-  const empty = <T extends TableName>(): Table<T> => ({
-    byId: new Map(),
-    sorted: { list: [], isShared: false },
-  });
   return {
-    cluster: empty<"cluster">(),
-    node: empty<"node">(),
-    network: empty<"network">(),
-    secret: empty<"secret">(),
-    config: empty<"config">(),
-    service: empty<"service">(),
-    task: empty<"task">(),
-    attachment: empty<"attachment">(),
-    stack: empty<"stack">(),
-    volume: empty<"volume">(),
-    operation: empty<"operation">(),
-    image: empty<"image">(),
-    certificate: empty<"certificate">(),
-    destination: empty<"destination">(),
-    silence: empty<"silence">(),
+    cluster: new SortedObjects(),
+    node: new SortedObjects(),
+    network: new SortedObjects(),
+    secret: new SortedObjects(),
+    config: new SortedObjects(),
+    service: new SortedObjects(),
+    task: new SortedObjects(),
+    attachment: new SortedObjects(),
+    stack: new SortedObjects(),
+    volume: new SortedObjects(),
+    operation: new SortedObjects(),
+    image: new SortedObjects(),
+    certificate: new SortedObjects(),
+    destination: new SortedObjects(),
+    silence: new SortedObjects(),
   };
 }
 
-/** Objects sorted by ID. Once the list has been returned to a reader, it is copied before the next write. */
-type SortedObjects<O extends { id: string }> = { list: O[]; isShared: boolean };
-
 const EMPTY_LIST: readonly never[] = Object.freeze([]);
-
-function readList<O extends { id: string }>(sorted: SortedObjects<O> | undefined): readonly O[] {
-  if (!sorted) return EMPTY_LIST;
-  sorted.isShared = true;
-  return sorted.list;
-}
-
-function writable<O extends { id: string }>(sorted: SortedObjects<O>): O[] {
-  if (sorted.isShared) {
-    sorted.list = sorted.list.slice();
-    sorted.isShared = false;
-  }
-  return sorted.list;
-}
-
-/** Returns the position of the first object whose ID is greater than or equal to `id`, by binary search. */
-function positionOf(list: readonly { id: string }[], id: string): number {
-  let low = 0;
-  let high = list.length;
-  while (low < high) {
-    const middle = (low + high) >>> 1;
-    const object = list[middle];
-    assert(object, "The sorted object list has an empty element");
-    if (object.id < id) low = middle + 1;
-    else high = middle;
-  }
-  return low;
-}
 
 /** Returns the objects whose ID starts with `<prefix>.`. The character after "." is "/". */
 function withPrefix<O extends { id: string }>(list: readonly O[], prefix: string): O[] {
   return list.slice(positionOf(list, `${prefix}.`), positionOf(list, `${prefix}/`));
 }
 
-function insert<O extends { id: string }>(sorted: SortedObjects<O>, object: O): void {
-  const list = writable(sorted);
-  const position = positionOf(list, object.id);
-  if (list[position]?.id === object.id) list[position] = object;
-  else if (position === list.length) list.push(object);
-  else list.splice(position, 0, object);
-}
-
-function remove<O extends { id: string }>(sorted: SortedObjects<O>, id: string): void {
-  const list = writable(sorted);
-  const position = positionOf(list, id);
-  assert(list[position]?.id === id, `Cannot remove object ${id}: it is not in the sorted list`);
-  list.splice(position, 1);
-}
-
 function entry(map: Map<string, SortedObjects<Task>>, key: string): SortedObjects<Task> {
-  let sorted = map.get(key);
-  if (!sorted) {
-    sorted = { list: [], isShared: false };
-    map.set(key, sorted);
-  }
-  return sorted;
+  return map.getOrInsertComputed(key, () => new SortedObjects());
 }
 
 function drop(map: Map<string, SortedObjects<Task>>, key: string, task: Task): void {
   const sorted = map.get(key);
   assert(sorted, `The task index has no entry for ${key}`);
-  remove(sorted, task.id);
-  if (sorted.list.length === 0) map.delete(key);
+  sorted.delete(task.id);
+  if (sorted.size === 0) map.delete(key);
 }
 
 function addTo(map: Map<string, Set<string>>, key: string, value: string): void {

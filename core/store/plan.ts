@@ -1,6 +1,8 @@
 import type { UnixMs } from "../ids.ts";
+import type { Task } from "../objects/task.ts";
 import type { Random } from "../random.ts";
 import type { StoreAction } from "./action.ts";
+import type { IdleCache } from "./idle-cache.ts";
 import type { ClusterView } from "./view.ts";
 
 /** Explains why a planner could not reach the desired state. Users see it in the task's `status.err` or in the log. */
@@ -23,5 +25,9 @@ export type PlanInput = {
   random: Random;
   /** For how long this manager has been the leader. */
   leaderForMs?: number;
+  /** Tasks that earlier planners create in this round, and that are not in `view` yet (leader/merge-plans.ts). */
+  newTasks?: readonly Task[];
+  /** Lets planners skip the services and nodes whose inputs have not changed. It does not change the plan. */
+  idleCache?: IdleCache;
 };
 export type Planner = (input: PlanInput) => Plan;

@@ -9,7 +9,7 @@ import { isTaskDead, TASK_STATE_ORDER, type Task, type TaskStatus } from "../obj
 import type { TableName, Tables } from "./action.ts";
 import { cidrsOverlap } from "../ipv4.ts";
 import { cidrs6Overlap } from "./cidr6.ts";
-import { claimsOf, referencesOf } from "./claims.ts";
+import { claimsOf, hasSameClaims, referencesOf } from "./claims.ts";
 import type { ObjectKey, RowStore } from "./rows.ts";
 
 export type Refusal = { code: ErrorCode; message: string; details?: Record<string, unknown> };
@@ -42,8 +42,9 @@ export function refuseWrite<T extends TableName>(
     // `table` determines the object's type, but TypeScript cannot narrow through a generic parameter.
     (table === "task" ? refuseTask(rows, next as Task, before as Task | undefined) : undefined) ??
     refuseVolume(table, next) ??
-    refuseMissingReferences(rows, table, next, before) ??
-    refuseClaims(rows, table, next) ??
+    (hasSameClaims(table, next, before)
+      ? undefined
+      : (refuseMissingReferences(rows, table, next, before) ?? refuseClaims(rows, table, next))) ??
     refuseSubnets(rows, table, next)
   );
 }

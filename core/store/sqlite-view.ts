@@ -2,6 +2,7 @@
 import type { Database } from "bun:sqlite";
 import type { RaftIndex } from "../ids.ts";
 import type { NodeObject } from "../objects/node.ts";
+import { isUnassigned } from "../objects/task.ts";
 import type { TableName, Tables } from "./action.ts";
 import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import type { ClusterView } from "./view.ts";
@@ -67,6 +68,7 @@ export function createSqliteView(
     return list;
   };
   const clusters = prepareList("cluster");
+  const tasks = prepareList("task");
   const ofService = prepareList("task", "service_id = ?");
   const volumesNamed = prepareList("volume", "name = ?");
   const volumesBetween = prepareList("volume", "id >= ? AND id < ?");
@@ -80,10 +82,11 @@ export function createSqliteView(
     serviceByName: byName("service"),
     services: prepareList("service"),
     task: prepareGet("task", "id = ?"),
-    tasks: prepareList("task"),
+    tasks,
     tasksByService: (id) => ofService(id).filter((task) => !task.isStandby),
     standbysByService: (id) => ofService(id).filter((task) => task.isStandby),
     tasksByNode: prepareList("task", "node_id = ?"),
+    unassignedTasks: () => tasks().filter(isUnassigned),
     secret: prepareGet("secret", "id = ?"),
     secretByName: byName("secret"),
     secrets: prepareList("secret"),

@@ -86,6 +86,7 @@ function overlay(file: ClusterView, tables: Changes, index: RaftIndex): ClusterV
     tasksByService: file.tasksByService,
     standbysByService: file.standbysByService,
     tasksByNode: file.tasksByNode,
+    unassignedTasks: file.unassignedTasks,
     cluster: () => {
       const stored = file.cluster();
       return merge("cluster", stored ? [stored] : [])[0];

@@ -36,6 +36,8 @@ export type ClusterView = {
   tasksByService(serviceId: string): readonly Task[];
   standbysByService(serviceId: string): readonly Task[];
   tasksByNode(nodeId: string): readonly Task[];
+  /** Returns the tasks in the states `new` and `pending`. */
+  unassignedTasks(): readonly Task[];
   secret(id: string): Secret | undefined;
   secretByName(name: string): Secret | undefined;
   secrets(): readonly Secret[];

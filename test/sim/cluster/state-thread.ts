@@ -13,6 +13,7 @@ import type {
   StateOutput,
   StateToConsensus,
 } from "../../../core/threads/protocol.ts";
+import { checkedAgainstScratch } from "../../fixtures/checked-planners.ts";
 import type { CrashPoints } from "./crash-points.ts";
 import type { ClusterFaults } from "./faults.ts";
 import { openSimStateStore, type StateFile, type StateObserver } from "./state-store.ts";
@@ -66,7 +67,7 @@ export function startStateThread(options: {
     loop = startStateLoop({
       store,
       levelMax,
-      planners: PLANNERS,
+      planners: checkedAgainstScratch(PLANNERS),
       random,
       time: VIRTUAL_TIME,
       toMain: (output) => {
