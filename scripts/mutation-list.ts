@@ -407,6 +407,13 @@ export const MUTATIONS: readonly Mutation[] = [
       "    const settled = membership.waitForChange(LEADER_POLL_MS).then((isSettled = true) => {",
   },
   {
+    name: "reads ignore changes that are not in state.db yet",
+    simulator: "cluster",
+    file: "core/store/unwritten-changes.ts",
+    find: "      return file.index >= reportedIndex ? file : overlay(file, tables, reportedIndex);",
+    replace: "      return file;",
+  },
+  {
     name: "a handover does not repin stateful slots",
     simulator: "cluster",
     profile: "volumes",

@@ -77,11 +77,13 @@ export function createPublisher({ store, time, toMain, toConsensus }: PublisherD
   };
   const publish = () =>
     pending.changes.some(({ table }) => table === "task") ? flush() : report();
-  const flushWhenQuiet = (dueMs: number) => {
+  const flushWhenQuiet = (sinceMs: number) => {
     const seenIndex = store.appliedIndex;
     cancelWrite = time.after(QUIET_MS, () => {
+      // Writing delays the next requests, and is not urgent if the main thread already has every change.
+      const dueMs = sinceMs + (publishedIndex === store.appliedIndex ? PAUSE_MS_MAX : pauseMs);
       if (store.appliedIndex === seenIndex || time.monotonicMs() >= dueMs) flush();
-      else flushWhenQuiet(dueMs);
+      else flushWhenQuiet(sinceMs);
     });
   };
 
@@ -89,7 +91,7 @@ export function createPublisher({ store, time, toMain, toConsensus }: PublisherD
     add: (batch, isAwaited) => {
       for (const outcome of batch.outcomes) pending.outcomes.push(outcome);
       for (const change of batch.changes) pending.changes.push(change);
-      if (!cancelWrite) flushWhenQuiet(time.monotonicMs() + pauseMs);
+      if (!cancelWrite) flushWhenQuiet(time.monotonicMs());
       if (isAwaited) publish();
       if (store.appliedIndex - writtenIndex >= UNWRITTEN_ENTRIES_MAX) flush();
     },
