@@ -103,6 +103,8 @@ type Presence = {
 export type Sessions = {
   nodes: Map<NodeId, Presence>;
   nodeBySession: Map<string, NodeId>;
+  /** The nodes whose open sessions report each data path address. */
+  nodesByAddress: Map<string, Set<NodeId>>;
   /** The managers that Raft cannot reach, as last reported by the main thread. */
   silentMembers: ReadonlySet<NodeId>;
   /** The cluster's heartbeat period when the sessions were last checked for expiry. */
@@ -115,6 +117,7 @@ export function createSessions(): Sessions {
   return {
     nodes: new Map(),
     nodeBySession: new Map(),
+    nodesByAddress: new Map(),
     silentMembers: new Set(),
     periodMs: undefined,
   };
@@ -142,7 +145,9 @@ export function findAddressConflict(
   const placeOf = (of: NodeDescription | undefined) => of?.behind ?? "";
   const place = placeOf(description);
   const sessionOf = (other: NodeObject) => sessions.nodes.get(other.id)?.session;
+  const claimants = sessions.nodesByAddress.get(address);
   const holder = view.nodes().find((other) => {
+    if (other.dataPathAddr !== address && !claimants?.has(other.id)) return false;
     if (other.id === nodeId) return false;
     const session = sessionOf(other);
     if (placeOf(session?.description ?? other.description) !== place) return false;
@@ -163,7 +168,7 @@ export function openSession(
   nowMs: number,
 ): EndedSession | undefined {
   const older = sessions.nodes.get(info.nodeId)?.session;
-  if (older) sessions.nodeBySession.delete(older.sessionId);
+  if (older) closeSession(sessions, older.sessionId);
   sessions.nodes.set(info.nodeId, {
     session: info,
     sinceMs: nowMs,
@@ -172,6 +177,8 @@ export function openSession(
     reportDeadlineMs: nowMs + TASK_REPORT_TIMEOUT_MS,
   });
   sessions.nodeBySession.set(info.sessionId, info.nodeId);
+  const claimants = sessions.nodesByAddress.get(info.dataPathAddr) ?? new Set();
+  sessions.nodesByAddress.set(info.dataPathAddr, claimants.add(info.nodeId));
   // An open request with the ID of the current session is a duplicate message, and replaces nothing.
   if (!older || older.sessionId === info.sessionId) return undefined;
   return { sessionId: older.sessionId, reason: "replaced by a newer session" };
@@ -186,7 +193,12 @@ export function closeSession(sessions: Sessions, sessionId: string): void {
   if (nodeId === undefined) return;
   sessions.nodeBySession.delete(sessionId);
   const presence = sessions.nodes.get(nodeId);
-  if (presence) presence.session = undefined;
+  if (!presence?.session) return;
+  const { dataPathAddr } = presence.session;
+  const claimants = sessions.nodesByAddress.get(dataPathAddr);
+  claimants?.delete(nodeId);
+  if (claimants?.size === 0) sessions.nodesByAddress.delete(dataPathAddr);
+  presence.session = undefined;
 }
 
 /** Records a node's shutdown notice and closes its session. Returns the ID of that session, if there was one. */
@@ -197,7 +209,7 @@ export function recordShutdownNotice(
   nowMs: number,
 ): string | undefined {
   const sessionId = sessions.nodes.get(nodeId)?.session?.sessionId;
-  if (sessionId !== undefined) sessions.nodeBySession.delete(sessionId);
+  if (sessionId !== undefined) closeSession(sessions, sessionId);
   const absent = {
     session: undefined,
     hasMadeContact: true,
