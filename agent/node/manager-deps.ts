@@ -4,7 +4,6 @@
  */
 import { join } from "node:path";
 import { startRpcServer } from "../../net/rpc/server.ts";
-import { createDoctorRouter } from "../doctor/ask.ts";
 import { DEFAULT_RPC_PORT, parseHostPort } from "../host/address.ts";
 import { ballastPathOf } from "../manager/disk-space.ts";
 import { watchManagerDisk } from "../manager/manager-disk.ts";
@@ -40,7 +39,8 @@ export function createManagerDeps(host: NodeHost, sign: SignCertificate): Manage
         vault,
         sign,
         ...(bootstrap ? { form: bootstrap.answer } : {}),
-        netDoctor: (ref) => {
+        netDoctor: async (ref) => {
+          const { createDoctorRouter } = await import("../doctor/ask.ts");
           const parts = { manager, rpc, pool: member.pool };
           return createDoctorRouter({ doctor, nodeId, manager: parts }).examineAll(parts, ref);
         },
