@@ -26,7 +26,7 @@ import {
   encodeNote,
 } from "./codec.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
-import { isBulkNote, paramsBytesMax } from "./methods.ts";
+import { isBulkNote, paramsBytesMax } from "./lookup.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 import { createRequests, type Requests } from "./requests.ts";
 import { type Serving, type ServingOptions, createServing, encodeError } from "./serving.ts";

@@ -12,6 +12,9 @@ import type { z } from "zod";
  */
 export type RpcRole = "any" | "worker" | "manager";
 
+/** The role that may send the `raft` note. */
+export const RAFT_ROLE = "manager";
+
 /** A type-only marker for a method's result type. It has no runtime value. */
 type ResultType<T> = { readonly type?: T };
 

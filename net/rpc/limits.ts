@@ -3,6 +3,11 @@
  * loading the schemas costs each thread about a megabyte.
  */
 
+/**
+ * The default size limit of a request's parameters, which keeps a node from stalling a manager. It is generous because
+ * nodes on version 0.1.0 do not truncate the node description that they send.
+ */
+export const PARAMS_BYTES_MAX = 1024 * 1024;
 /** Size limit of an encrypted bootstrap message. The largest message holds two join tokens. */
 export const BOOTSTRAP_BYTES_MAX = 4_096;
 /** The maximum number of network attachments in one `detach` request. */

@@ -13,6 +13,7 @@ import {
   type MethodDeclaration,
   type MethodTypes,
   type NoteDeclaration,
+  RAFT_ROLE,
   returns,
 } from "./declare.ts";
 import { blobDigests, clusterImageId, imageChunkRequest, localImages } from "./image-schemas.ts";
@@ -31,6 +32,7 @@ import {
   LAYER_DIGEST,
   LOG_TASKS_MAX,
   SWARM_SUBNETS_MAX,
+  PARAMS_BYTES_MAX,
 } from "./limits.ts";
 import {
   assignmentsMessage,
@@ -58,11 +60,6 @@ import type { ClusterImage } from "../../core/objects/image.ts";
 
 export type * from "./payloads.ts";
 
-/**
- * The default size limit of a request's parameters, which keeps a node from stalling a manager. It is generous because
- * nodes on version 0.1.0 do not truncate the node description that they send.
- */
-const PARAMS_BYTES_MAX = 1024 * 1024;
 /** The maximum number of aliases of one container on one network. */
 const ALIASES_MAX = 100;
 /** The maximum number of task statuses in one report. The agent sends smaller batches. */
@@ -438,7 +435,7 @@ const logTasks = z.array(logTask).max(LOG_TASKS_MAX);
  */
 const NOTE_TABLE = {
   /** An encoded Raft message between managers. */
-  raft: { role: "manager", body: z.object({ data: bytes }) },
+  raft: { role: RAFT_ROLE, body: z.object({ data: bytes }) },
   /** Sent by the leader to one node: the data that only this node needs, such as its tasks. */
   assignments: {
     role: "manager",
@@ -562,19 +559,3 @@ export const METHODS = {
 export const NOTES = NOTE_TABLE as unknown as {
   [N in RpcNote]: Omit<NoteDeclaration, "body"> & { body: z.ZodType<RpcNotes[N]["body"]> };
 };
-
-export function isRpcMethod(name: string): name is RpcMethod {
-  return Object.hasOwn(METHODS, name);
-}
-
-export function isRpcNote(name: string): name is RpcNote {
-  return Object.hasOwn(NOTES, name);
-}
-
-export function isBulkNote(name: string): boolean {
-  return isRpcNote(name) && NOTES[name].isBulk === true;
-}
-
-export function paramsBytesMax(method: string): number {
-  return (isRpcMethod(method) ? METHODS[method].paramsBytesMax : undefined) ?? PARAMS_BYTES_MAX;
-}

@@ -14,7 +14,8 @@ import { ClusterError } from "../../core/errors.ts";
 import { crash } from "../../core/threads/crash.ts";
 import { decodeMessage, nameOfNote } from "./codec.ts";
 import { createHeartbeatBatch } from "./heartbeat-batch.ts";
-import { isBulkNote, type ManagerAddress, type RpcMethods } from "./methods.ts";
+import { isBulkNote } from "./lookup.ts";
+import type { ManagerAddress, RpcMethods } from "./methods.ts";
 import type { RpcConnection } from "./peer.ts";
 
 /** The send queue limit between managers. It must hold the assignments and configs of hundreds of nodes at once. */

@@ -10,16 +10,8 @@ import { crash } from "../../core/threads/crash.ts";
 import { type RpcMessage, encodeMessage } from "./codec.ts";
 import type { RpcRole } from "./declare.ts";
 import { FRAME_BYTES_MAX } from "./frame.ts";
-import {
-  isRpcMethod,
-  isRpcNote,
-  METHODS,
-  NOTES,
-  type RpcMethod,
-  type RpcMethods,
-  type RpcNote,
-  type RpcNotes,
-} from "./methods.ts";
+import { isRpcMethod, isRpcNote, methodDeclaration, noteRole, parseNote } from "./lookup.ts";
+import type { RpcMethod, RpcMethods, RpcNote, RpcNotes } from "./methods.ts";
 import type { PeerIdentity, RpcConnection } from "./peer.ts";
 
 /** The request handlers of this end. A method without a handler fails with not-implemented. */
@@ -87,7 +79,8 @@ export function createServing(connection: RpcConnection, options: ServingOptions
   };
 
   const call = async <M extends RpcMethod>(method: M, params: unknown) => {
-    check(method, METHODS[method].role);
+    const declaration = methodDeclaration(method);
+    check(method, declaration.role);
     const handler = handlers[method];
     if (!handler) {
       throw new ClusterError(
@@ -95,7 +88,7 @@ export function createServing(connection: RpcConnection, options: ServingOptions
         `This node does not serve the RPC method "${method}"`,
       );
     }
-    const parsed = METHODS[method].params.safeParse(params);
+    const parsed = declaration.params.safeParse(params);
     if (!parsed.success) {
       const [issue] = parsed.error.issues;
       throw new ClusterError(
@@ -155,16 +148,15 @@ export function createServing(connection: RpcConnection, options: ServingOptions
     note: ({ note, body }) => {
       if (!isRpcNote(note)) return;
       try {
-        check(note, NOTES[note].role);
+        check(note, noteRole(note));
       } catch (error) {
         // One-way messages have no response that could carry the error, so a rejected message is dropped silently.
         if (error instanceof ClusterError) return;
         throw error;
       }
-      // Skip schema validation for Raft messages: thousands arrive per second, and Raft validates the bytes itself.
-      const parsed = isRaftBody(note, body) ? { data: body } : NOTES[note].body.safeParse(body);
-      if (!parsed.data) return;
-      for (const handler of noteHandlers.get(note) ?? []) handler(parsed.data);
+      const parsed = parseNote(note, body);
+      if (!parsed) return;
+      for (const handler of noteHandlers.get(note) ?? []) handler(parsed);
     },
     onNote,
   };
@@ -192,14 +184,4 @@ function checkCertificate(peer: PeerIdentity, name: string, role: NodeRole): voi
       `RPC "${name}" requires a manager certificate, but node ${peer.nodeId} has a ${peer.role} certificate`,
     );
   }
-}
-
-function isRaftBody(note: RpcNote, body: unknown): body is RpcNotes["raft"]["body"] {
-  return (
-    note === "raft" &&
-    typeof body === "object" &&
-    body !== null &&
-    "data" in body &&
-    body.data instanceof Uint8Array
-  );
 }

@@ -56,8 +56,25 @@ test("the entry point loads neither the client commands nor the agent", async ()
   expect(later.filter((path) => loaded.has(path))).toEqual([]);
 });
 
-test.each(["reconciler", "state", "mesh"])("the %s thread builds no RPC schemas", async (name) => {
-  expect(await loadedWith(`agent/${name}-worker.ts`)).not.toContain("net/rpc/schemas.ts");
+test.each(["consensus", "reconciler", "state", "mesh"])(
+  "the %s thread builds no RPC schemas",
+  async (name) => {
+    expect(await loadedWith(`agent/${name}-worker.ts`)).not.toContain("net/rpc/schemas.ts");
+  },
+);
+
+test("a manager starts without the doctor and the code of unused features", async () => {
+  const loaded = await loadedWith("agent/node/manager-deps.ts");
+  const rare = [
+    "agent/backups/jobs.ts",
+    "agent/certificates/duties.ts",
+    "agent/doctor/doctor.ts",
+    "agent/health/monitor.ts",
+    "agent/notifications/notifier.ts",
+    "agent/rollout/watch.ts",
+    "core/leader/planners.ts",
+  ];
+  expect(rare.filter((path) => loaded.has(path))).toEqual([]);
 });
 
 test("the API's routes load no ingress or certificate code until it is used", async () => {

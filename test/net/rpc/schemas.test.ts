@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { DESCRIPTION_BYTES_MAX } from "../../../core/objects/node-description.ts";
-import { isRpcMethod, isRpcNote, METHODS, NOTES } from "../../../net/rpc/methods.ts";
+import { isRpcMethod, isRpcNote } from "../../../net/rpc/lookup.ts";
+import { METHODS, NOTES } from "../../../net/rpc/methods.ts";
 
 const status = {
   state: "running",
