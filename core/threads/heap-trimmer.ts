@@ -6,9 +6,12 @@
  * These collections block the thread, so their length and their share of its time are both bounded.
  */
 
-export const CHECK_INTERVAL_MS = 500;
-/** A thread is idle in an interval if it used less CPU time than this. Heartbeats and polling stay below it. */
-const IDLE_CPU_MS = 10;
+import { setTimeout } from "node:timers";
+
+const BUSY_INTERVAL_MS = 500;
+const IDLE_INTERVAL_MS = 3_000;
+/** A thread is idle in an interval if it ran for less than this share of it. Heartbeats and polling stay below it. */
+const IDLE_SHARE = 0.02;
 const IDLE_CHECKS = 10;
 /** A busy thread is collected once its heap has grown by this many bytes and by this factor. */
 const GROWTH_BYTES = 16 * 1024 * 1024;
@@ -36,8 +39,8 @@ export type Heap = {
   discardCode(): void;
 };
 
-/** Returns the function to call every {@link CHECK_INTERVAL_MS}. */
-export function createHeapTrimmer(heap: Heap): () => void {
+/** Returns a function that collects the heap if that is due, and returns the delay until its next call. */
+export function createHeapTrimmer(heap: Heap): () => number {
   let lastCpuMs = 0;
   let idleChecks = 0;
   /** The CPU time of the busy intervals since the last collection. */
@@ -45,16 +48,7 @@ export function createHeapTrimmer(heap: Heap): () => void {
   let waitMs = 0;
   let collectedAtMs = 0;
   let smallestBytes = Number.POSITIVE_INFINITY;
-  return () => {
-    const usedMs = heap.cpuMs() - lastCpuMs;
-    lastCpuMs += usedMs;
-    if (usedMs < IDLE_CPU_MS) idleChecks += 1;
-    else {
-      idleChecks = 0;
-      workMs += usedMs;
-    }
-    if (idleChecks > IDLE_CHECKS) return;
-
+  const collectIfDue = () => {
     const { heapUsed, heapTotal } = heap.usage();
     smallestBytes = Math.min(smallestBytes, heapUsed);
     const startedAtMs = heap.nowMs();
@@ -72,12 +66,24 @@ export function createHeapTrimmer(heap: Heap): () => void {
     workMs = 0;
     smallestBytes = heap.usage().heapUsed;
   };
+  const intervalMs = () => (idleChecks < IDLE_CHECKS ? BUSY_INTERVAL_MS : IDLE_INTERVAL_MS);
+  return () => {
+    const usedMs = heap.cpuMs() - lastCpuMs;
+    lastCpuMs += usedMs;
+    if (usedMs < intervalMs() * IDLE_SHARE) idleChecks += 1;
+    else {
+      idleChecks = 0;
+      workMs += usedMs;
+    }
+    if (idleChecks <= IDLE_CHECKS) collectIfDue();
+    return intervalMs();
+  };
 }
 
 /** Keeps trimming the calling thread's heap. Call it once per thread. */
 export function keepTrimmingHeap(): void {
   const check = createHeapTrimmer({
-    nowMs: () => performance.now(),
+    nowMs: () => Bun.nanoseconds() / 1e6,
     cpuMs: () => {
       const { user, system } = process.threadCpuUsage();
       return (user + system) / 1_000;
@@ -86,5 +92,6 @@ export function keepTrimmingHeap(): void {
     collect: () => Bun.gc(true),
     discardCode: () => Bun.shrink(),
   });
-  setInterval(check, CHECK_INTERVAL_MS).unref();
+  const repeat = () => void setTimeout(repeat, check()).unref();
+  setTimeout(repeat, BUSY_INTERVAL_MS).unref();
 }

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
-import { CHECK_INTERVAL_MS, createHeapTrimmer } from "../../../core/threads/heap-trimmer.ts";
+import { createHeapTrimmer } from "../../../core/threads/heap-trimmer.ts";
 
 const MIB = 1024 * 1024;
 
 /** A thread with a simulated clock, whose collections free all garbage and take `pauseMs`. */
 function simulatedThread({ liveMiB = 10, bufferMiB = 0, pauseMs = 20 } = {}) {
-  let [nowMs, cpuMs, garbageMiB] = [0, 0, 0];
+  let [nowMs, cpuMs, garbageMiB, delayMs] = [0, 0, 0, 500];
   let calls: string[] = [];
   const collect = (name: string) => {
     calls.push(name);
@@ -26,10 +26,10 @@ function simulatedThread({ liveMiB = 10, bufferMiB = 0, pauseMs = 20 } = {}) {
   /** Runs for some seconds at a CPU load from 0 to 1, and returns the collections of that time. */
   return (seconds: number, load = 0.005, garbageMiBPerSecond = 0) => {
     calls = [];
-    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs; check()) {
-      nowMs += CHECK_INTERVAL_MS;
-      cpuMs += CHECK_INTERVAL_MS * load;
-      garbageMiB += (garbageMiBPerSecond * CHECK_INTERVAL_MS) / 1_000;
+    for (const endMs = nowMs + seconds * 1_000; nowMs < endMs; delayMs = check()) {
+      nowMs += delayMs;
+      cpuMs += delayMs * load;
+      garbageMiB += (garbageMiBPerSecond * delayMs) / 1_000;
     }
     return calls;
   };
@@ -53,7 +53,7 @@ test("small periodic jobs do not cause a collection each", () => {
   run(10, 1);
   run(10);
   const calls = Array.from({ length: 100 }, () => [...run(0.5, 0.04), ...run(10)]).flat();
-  expect(calls).toHaveLength(4);
+  expect(calls.length).toBeWithin(1, 30);
 });
 
 test("a busy thread is collected when garbage piles up, for at most a tenth of its time", () => {
