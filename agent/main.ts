@@ -1,4 +1,5 @@
 /** Entry point of the binary. `shoal agent` runs the node; the other commands are API clients. */
+import "./host/startup-jit.ts";
 import { Command, Option } from "commander";
 import { BACKEND_NAMES } from "../net/mesh/backends/backend.ts";
 import type { AgentOptions } from "./agent.ts";

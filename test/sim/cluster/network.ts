@@ -8,13 +8,8 @@ import { ClusterError, fromErrorBody, toErrorBody } from "../../../core/errors.t
 import type { NodeRole } from "../../../core/objects/node.ts";
 import type { Random } from "../../../core/random.ts";
 import type { Admit, RpcHandlers, RpcNoteHandlers } from "../../../net/rpc/serving.ts";
-import {
-  isBulkNote,
-  METHODS,
-  NOTES,
-  type RpcMethod,
-  type RpcNote,
-} from "../../../net/rpc/methods.ts";
+import { isBulkNote } from "../../../net/rpc/lookup.ts";
+import { METHODS, NOTES, type RpcMethod, type RpcNote } from "../../../net/rpc/methods.ts";
 import type { PeerIdentity, RpcConnection } from "../../../net/rpc/peer.ts";
 import type { ClusterFaults } from "./faults.ts";
 import type { Process, VirtualTime } from "./virtual-time.ts";
