@@ -2,9 +2,19 @@ import { describe, expect, test } from "bun:test";
 import { chooseTargets, ENDPOINTS_MAX, PEERS_MAX, window } from "../../../agent/doctor/targets.ts";
 import { bridgeName } from "../../../net/mesh/plan/names.ts";
 import { emptyTable } from "../../../net/endpoints/table.ts";
-import { withUnmarkedIndex, labTable, networkId } from "../../net/mesh/lab-state.ts";
+import { withUnmarkedIndex, labEndpoint, labTable, networkId } from "../../net/mesh/lab-state.ts";
+import { unnamed } from "../../net/mesh/unnamed.ts";
 
 describe("targets", () => {
+  test("describes unnamed tasks by service, and gives the address of a local one", () => {
+    const table = labTable(1, []);
+    const task = { name: "a", service: "web", node: 1, legs: { netA: "10.101.0.21" } };
+    table.endpoints.set("endpoint/a", unnamed(labEndpoint(task)));
+    const targets = chooseTargets(table, new Set([bridgeName(networkId("netA"))]), 0);
+    expect(targets.endpoints[0]).toMatchObject({ name: "a task of web", address: "10.101.0.21" });
+    expect(targets.dns[0]?.task).toMatchObject({ name: "web", address: "10.101.0.21" });
+  });
+
   test("selects peers, ready tasks behind published TCP ports, those ports and local DNS servers", () => {
     const devices = new Set([bridgeName(networkId("netA"))]);
     const targets = chooseTargets(labTable(1), devices, 0);
