@@ -43,30 +43,30 @@ function reverseBits(index: number): number {
   return reversed;
 }
 
-/**
- * Returns a node's subset of the ready tasks' addresses, in their given order. It has at least `size` addresses, or all
- * of them if `size` is undefined.
- */
+/** Orders the addresses of a service's ready tasks as on the ring, without duplicates. */
+export function ringOf(addresses: readonly string[]): string[] {
+  return [...new Set(addresses)]
+    .map((address) => ({ address, position: positionOf(address) }))
+    .sort((a, b) => a.position - b.position || compareOnRing(a.address, b.address))
+    .map(({ address }) => address);
+}
+
+/** Compares two addresses in the order of `ringOf`. */
+export function compareOnRing(a: string, b: string): number {
+  return positionOf(a) - positionOf(b) || (a < b ? -1 : a > b ? 1 : 0);
+}
+
+/** Returns a node's subset of the ring. It has at least `size` addresses, or all of them. */
 export function subsetOf(
-  addresses: readonly string[],
-  size: number | undefined,
+  ring: readonly string[],
+  size: number,
   { rank, count }: NodeRank,
-): readonly string[] {
-  const total = addresses.length;
-  if (size === undefined || total === 0) return addresses;
-  const segments = Math.ceil((Math.max(size, SIZE_MIN) * count) / total);
-  if (segments >= count) return addresses;
-  const positions = new Uint32Array(total);
-  addresses.forEach((address, index) => {
-    positions[index] = positionOf(address);
-  });
-  const ring = positions.toSorted();
+): string[] {
+  const total = ring.length;
+  const segments = Math.min(count, Math.ceil((Math.max(size, SIZE_MIN) * count) / total));
   const startOf = (segment: number) => Math.floor((segment * total) / count);
-  const first = ring[startOf(rank)] ?? 0;
-  const last = ring[(startOf(rank + segments) - 1) % total] ?? 0;
-  // Unsigned subtraction measures the distance along the ring, also across its end.
-  const length = (last - first) >>> 0;
-  return addresses.filter((_, index) => ((positions[index] ?? 0) - first) >>> 0 <= length);
+  const end = startOf(rank + segments);
+  return ring.slice(startOf(rank), end).concat(ring.slice(0, Math.max(0, end - total)));
 }
 
 /**

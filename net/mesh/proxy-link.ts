@@ -6,7 +6,7 @@ import { join } from "node:path";
 import type { EndpointEntry } from "../../core/dispatcher/assignment.ts";
 import { reasonOf } from "../../core/errors.ts";
 import type { ProxyCertificate } from "../../core/objects/ingress.ts";
-import { rankOf, subsetOf } from "../endpoints/subset.ts";
+import { rankOf, ringOf, subsetOf } from "../endpoints/subset.ts";
 import type { MeshTable } from "../endpoints/table.ts";
 import type { ProxyController } from "../proxy/controller.ts";
 import { CONFIG_DIR } from "../proxy/layout.ts";
@@ -125,12 +125,15 @@ export function routedServices(table: MeshTable): RoutedService[] {
     const local = balancing?.isLocalFirst
       ? tasks.filter(({ nodeId }) => nodeId === table.settings?.nodeId)
       : [];
+    const addresses = addressesOf(local.length > 0 ? local : tasks);
     return {
       name,
       routes,
       hasAffinity: balancing?.hasAffinity === true,
       addresses:
-        local.length > 0 ? addressesOf(local) : [...subsetOf(addressesOf(tasks), subset, rank)],
+        local.length > 0 || subset === undefined
+          ? addresses
+          : subsetOf(ringOf(addresses), subset, rank),
     };
   });
 }

@@ -11,7 +11,7 @@
 import type { EndpointEntry, ServiceEntry } from "../../../core/dispatcher/assignment.ts";
 import type { NetworkId } from "../../../core/ids.ts";
 import { isEncrypted, type Network } from "../../../core/objects/network.ts";
-import { type NodeRank, subsetOf } from "../../endpoints/subset.ts";
+import type { NodeRank } from "../../endpoints/subset.ts";
 import { chainNamePart, ENCRYPTED_DEVICE } from "./names.ts";
 import type { FilterPlan, MeshProxy, MeshRoute } from "./plan.ts";
 import { compareAddress, hostBlock, uniqueAddresses } from "./addresses.ts";
@@ -28,6 +28,7 @@ import {
   uniqueSorted,
 } from "./lists.ts";
 import type { Hop } from "./node-plan.ts";
+import { chooseTargets, patchRings, PUBLISHED, type Rings, type Side } from "./targets.ts";
 
 /** A task's networking details, restricted to one address family. */
 export type PlannedTask = {
@@ -95,7 +96,9 @@ export type FamilyState = {
    * For each address or chain name, the number of tasks, services and nodes that use it. More than one is a conflict.
    */
   claims: Map<string, number>;
+  /** Each service's tasks, sorted by key. */
   tasksOf: Map<string, PlannedTask[]>;
+  rings: Rings;
   /** The routes to tasks on other nodes, by task key. Excludes tasks that have an address conflict. */
   routes: Runs<MeshRoute>;
   /** The routes to tasks that have an address conflict (see `claims`). */
@@ -127,10 +130,11 @@ export function planFamily(
   conflicts: string[],
 ): FamilyState {
   const tasksOf = groupByService(tasks);
+  const rings: Rings = new Map();
   const ports: FamilyState["ports"] = emptyRuns();
   const candidates: FilterPlan["virtualIps"] = [];
   for (const id of context.services.keys()) {
-    const parts = serviceParts(context, id, tasksOf.get(id));
+    const parts = serviceParts(context, rings, id, tasksOf.get(id));
     addRun(ports, id, parts.ports);
     candidates.push(...parts.virtualIps);
   }
@@ -170,6 +174,7 @@ export function planFamily(
     context,
     claims,
     tasksOf,
+    rings,
     routes,
     conflictingRoutes: resolveRouteConflicts(contested, hosts, localAddresses, virtualIps),
     serviceRoutes: serviceRoutes(
@@ -275,20 +280,24 @@ function patchServices(
   contextBefore: FamilyContext,
   { services, tasks, context }: FamilyChanges,
 ): FamilyState | undefined {
-  const { tasksOf } = state;
+  const { tasksOf, rings } = state;
   const removed = [...services].flatMap(
-    (id) => serviceParts(contextBefore, id, tasksOf.get(id)).virtualIps,
+    (id) => serviceParts(contextBefore, rings, id, tasksOf.get(id)).virtualIps,
   );
   const ids = new Set(services);
   for (const { before, after } of tasks) {
     if (before) ids.add(before.endpoint.serviceId);
     if (after) ids.add(after.endpoint.serviceId);
   }
-  moveTasks(tasksOf, ids, tasks);
+  for (const id of services) rings.delete(id);
+  moveTasks(state, ids, tasks);
   if (context.rank !== contextBefore.rank) {
     for (const [id, { subset }] of context.services) if (subset !== undefined) ids.add(id);
   }
-  const changed = [...ids].map((id) => ({ id, ...serviceParts(context, id, tasksOf.get(id)) }));
+  const changed = [...ids].map((id) => ({
+    id,
+    ...serviceParts(context, rings, id, tasksOf.get(id)),
+  }));
   const added = changed.flatMap(({ id, virtualIps }) => (services.has(id) ? virtualIps : []));
   if (!updateServiceClaims(state.claims, removed, added)) return undefined;
   return {
@@ -314,17 +323,20 @@ function patchServices(
 }
 
 function moveTasks(
-  tasksOf: Map<string, PlannedTask[]>,
+  { tasksOf, rings }: FamilyState,
   serviceIds: Iterable<string>,
   changes: readonly TaskChange[],
 ): void {
-  const keys = new Set(changes.map(({ key }) => key));
-  const addedByService = groupByService(changes.flatMap(({ after }) => after ?? []));
+  const removedOf = groupByService(changes.flatMap(({ before }) => before ?? []));
+  const addedOf = groupByService(changes.flatMap(({ after }) => after ?? []));
   for (const id of serviceIds) {
-    const kept = (tasksOf.get(id) ?? []).filter(({ key }) => !keys.has(key));
-    const added = addedByService.get(id) ?? [];
-    if (kept.length + added.length === 0) tasksOf.delete(id);
-    else tasksOf.set(id, [...kept, ...added]);
+    const [removed, added] = [removedOf.get(id) ?? [], addedOf.get(id) ?? []];
+    const tasks = patchSorted(tasksOf.get(id) ?? [], removed, added, (a, b) =>
+      compareText(a.key, b.key),
+    );
+    if (tasks.length === 0) tasksOf.delete(id);
+    else tasksOf.set(id, tasks);
+    patchRings(rings, id, removed, added);
   }
 }
 
@@ -483,6 +495,7 @@ function proxiesTo(context: FamilyContext, virtualIps: readonly VirtualIp[]): Me
 /** Returns one service's virtual IP and published port entries. `tasks` may be in any order. */
 function serviceParts(
   context: FamilyContext,
+  rings: Rings,
   serviceId: string,
   tasks: readonly PlannedTask[] = [],
 ): ServiceParts {
@@ -490,56 +503,27 @@ function serviceParts(
   const service = context.services.get(serviceId);
   if (!service) return parts;
   if (context.isSparse && service.virtualIps.length + tasks.length === 0) return parts;
-  const ready = tasks.filter(({ endpoint }) => endpoint.isReady);
-  const readyHere = ready.filter(({ endpoint }) => endpoint.nodeId === context.selfId);
-  const { balancing, subset } = service;
-  const hasAffinity = balancing?.hasAffinity === true;
-  const prefersLocal = balancing?.isLocalFirst === true && readyHere.length > 0;
-  /** Chooses the targets. The service's remaining tasks get no new connections but keep their existing ones. */
-  const spread = (addressOf: (task: PlannedTask) => string | undefined, isLocal: boolean) => {
-    const addressesOf = (some: readonly PlannedTask[]) =>
-      some.map(addressOf).filter((address) => address !== undefined);
-    const targets = uniqueAddresses(
-      isLocal ? addressesOf(readyHere) : subsetOf(addressesOf(ready), subset, context.rank),
-    );
-    const isListed = subset === undefined || context.needsUnready;
-    return {
-      targets,
-      unready: isListed ? without(uniqueAddresses(addressesOf(tasks)), targets) : [],
-    };
-  };
+  const hasAffinity = service.balancing?.hasAffinity === true;
+  const choose = (side: Side, isLocalOnly = false) =>
+    chooseTargets(context, rings, { service, tasks, side, isLocalOnly });
   for (const virtualIp of service.mode === "vip" ? service.virtualIps : []) {
     const network = context.networkById.get(virtualIp.networkId);
     const bridge = context.bridges.get(virtualIp.networkId);
     if (!network || bridge === undefined || !context.isAddress(virtualIp.address)) continue;
-    const addressOf = ({ endpoint }: PlannedTask) =>
-      endpoint.addresses.find(({ networkId }) => networkId === network.id)?.address;
     parts.virtualIps.push({
       serviceId,
       bridge,
       address: virtualIp.address,
       hasAffinity,
       chain: `vip_${chainNamePart(serviceId)}_${bridge}`,
-      ...spread(addressOf, prefersLocal),
+      ...choose(network.id),
     });
   }
-  const publishedAddressOf = ({ published }: PlannedTask) => published;
-  let shared: ReturnType<typeof spread> | undefined;
   for (const { publish, ...port } of context.publishedOf.get(serviceId) ?? []) {
-    const chosen =
-      publish === "local"
-        ? spread(publishedAddressOf, true)
-        : (shared ??= spread(publishedAddressOf, prefersLocal));
+    const chosen = choose(PUBLISHED, publish === "local");
     parts.ports.push({ serviceId, ...port, hasAffinity, isSnat: publish === "snat", ...chosen });
   }
   return parts;
-}
-
-/** Returns `addresses` without `others`, which must be a subset. */
-function without(addresses: readonly string[], others: readonly string[]): string[] {
-  if (addresses.length === others.length) return [];
-  const excluded = new Set(others);
-  return addresses.filter((address) => !excluded.has(address));
 }
 
 function compareVirtualIps(a: VirtualIp, b: VirtualIp): number {

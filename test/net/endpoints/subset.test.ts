@@ -1,13 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { formatIpv4 } from "../../../core/ipv4.ts";
-import { rankOf, subsetOf } from "../../../net/endpoints/subset.ts";
-import { fullTest } from "../../fixtures/full.ts";
+import { rankOf, ringOf, subsetOf } from "../../../net/endpoints/subset.ts";
 import { seededRandom } from "../mesh/random-plan.ts";
 
 type Node = { index: number; isDown?: true };
 const SIZE = 64;
-const WHOLE_RING_TIMEOUT_MS = 900_000;
 const FIRST_ADDRESS = 0x0a_00_00_02;
 
 /** Returns live nodes with gaps in their indexes, and down nodes in between, among them one run of 20. */
@@ -26,7 +24,7 @@ function clusterOf(liveCount: number, taskCount: number, seed = 1) {
     address += random() < 0.1 ? 5 : 1;
     return formatIpv4(address);
   });
-  return { nodes, live: nodes.filter(({ isDown }) => !isDown), tasks };
+  return { nodes, live: nodes.filter(({ isDown }) => !isDown), tasks: ringOf(tasks) };
 }
 
 /** Returns each task's load as a multiple of the mean, if every live node sends the same traffic. */
@@ -57,34 +55,10 @@ describe("the load across a large service's tasks is within 20% of even", () => 
     [100, 1_000],
     [1_000, 600],
     [1_000, 10_000],
+    [5_000, 150_000],
   ])("with %d nodes and %d tasks", (nodeCount, taskCount) => {
     expectEven(loadsOf(clusterOf(nodeCount, taskCount), SIZE));
   });
-
-  // Every node's subset would take minutes, so the default run checks the tasks in one part of the ring.
-  test("with 5,000 nodes and 150,000 tasks", () => {
-    const { nodes, live, tasks } = clusterOf(5_000, 150_000);
-    const ranks = live.map((node) => rankOf(node, nodes));
-    expect(new Set(ranks.map(({ rank }) => rank)).size).toBe(5_000);
-    const around = ranks.filter(({ rank }) => rank < 12 || rank >= 4_988);
-    const subsets = new Map(around.map((one) => [one.rank, subsetOf(tasks, SIZE, one)]));
-    const inner = [4_994, 4_997, 0, 3].flatMap((rank) => subsets.get(rank) ?? []);
-    expect(inner.length).toBe(4 * 90);
-    const loadOf = (task: string) =>
-      [...subsets.values()].reduce(
-        (sum, one) => sum + (one.includes(task) ? 30 / one.length : 0),
-        0,
-      );
-    expectEven(inner.map(loadOf));
-  });
-
-  fullTest(
-    "with 5,000 nodes and 150,000 tasks, around the whole ring",
-    () => {
-      expectEven(loadsOf(clusterOf(5_000, 150_000), SIZE));
-    },
-    WHOLE_RING_TIMEOUT_MS,
-  );
 
   test("for any number of nodes, tasks and subset size", () => {
     const count = (max: number) => fc.integer({ min: 1, max });
@@ -102,6 +76,7 @@ describe.each([
   [100, 1_010],
   [1_000, 610],
   [1_000, 10_000],
+  [5_000, 150_000],
 ])("with %d nodes and %d tasks", (nodeCount, taskCount) => {
   const { nodes, live, tasks } = clusterOf(nodeCount, taskCount);
   const sampled = live.filter((_, place) => place % Math.ceil(nodeCount / 50) === 0);
@@ -109,7 +84,7 @@ describe.each([
     subsetOf(someTasks, SIZE, rankOf(node, someNodes));
 
   test("one task more or fewer changes at most two entries of a subset", () => {
-    for (const changed of [tasks.slice(1), [...tasks, "10.200.0.1"]]) {
+    for (const changed of [tasks.slice(1), ringOf([...tasks, "10.200.0.1"])]) {
       for (const node of sampled) {
         expect(changeOf(subset(node), subset(node, changed))).toBeLessThanOrEqual(2);
       }
@@ -131,8 +106,8 @@ describe.each([
 
   test("the order of tasks and nodes does not matter", () => {
     for (const node of sampled.slice(0, 5)) {
-      const reversed = subset(node, tasks.toReversed(), nodes.toReversed());
-      expect(reversed.toReversed()).toEqual([...subset(node)]);
+      const reversed = subset(node, ringOf(tasks.toReversed()), nodes.toReversed());
+      expect(reversed).toEqual(subset(node));
     }
   });
 });
@@ -165,13 +140,11 @@ test("a node that the managers list as down still has a subset", () => {
 
 test("the ring is the same in every version", () => {
   const tasks = Array.from({ length: 15 }, (_, place) => `10.0.0.${place + 2}`);
-  expect(subsetOf(tasks, 5, { rank: 0, count: 3 })).toMatchInlineSnapshot(`
-    [
-      "10.0.0.2",
-      "10.0.0.3",
-      "10.0.0.12",
-      "10.0.0.14",
-      "10.0.0.15",
-    ]
-  `);
+  expect(subsetOf(ringOf(tasks), 5, { rank: 0, count: 3 }).sort()).toEqual([
+    "10.0.0.12",
+    "10.0.0.14",
+    "10.0.0.15",
+    "10.0.0.2",
+    "10.0.0.3",
+  ]);
 });
