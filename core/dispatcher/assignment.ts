@@ -85,8 +85,8 @@ export type ServiceEntry = {
    */
   subset?: number;
   /**
-   * The hostnames that a large service's tasks may have, with `*` for the parts that differ between tasks. DNS looks up
-   * only matching names at the managers.
+   * The hostnames that the service's tasks may have, with `*` for the parts that differ between tasks. If the service
+   * is large, DNS looks up matching names at the managers.
    */
   hostnames?: string[];
 };

@@ -24,6 +24,7 @@ import { mayServe, type NodeObject, SITE_LABEL } from "../objects/node.ts";
 import { activeSpecsOf, type Service } from "../objects/service.ts";
 import { STACK_LABEL } from "../objects/stack.ts";
 import { isStateful } from "../objects/stateful.ts";
+import { hostnamePatternsOf } from "../objects/task-hostnames.ts";
 import { isTaskDead, type Task, taskStateAtLeast } from "../objects/task.ts";
 import type { TableName } from "../store/action.ts";
 import { configIdsOf, secretIdsOf } from "../store/claims.ts";
@@ -318,6 +319,7 @@ function serviceItem(service: Service): AssignmentItem | undefined {
     }
   }
   const stack = spec.Labels?.[STACK_LABEL];
+  const hostnames = hostnamePatternsOf(service);
   return {
     key: `service/${service.id}`,
     kind: "service",
@@ -330,6 +332,7 @@ function serviceItem(service: Service): AssignmentItem | undefined {
       aliases,
       ...(stack ? { stack } : {}),
       ...(isStateful(spec) ? { isStateful: true } : {}),
+      ...(hostnames.length > 0 ? { hostnames } : {}),
       ...balancingPart(balancingOf(spec.Labels)),
       ...(service.routing?.routes.length ? { routes: service.routing.routes } : {}),
     },

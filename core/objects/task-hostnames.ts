@@ -6,6 +6,8 @@ import type { Task } from "./task.ts";
 export const SHORT_ID_LENGTH = 12;
 /** The longest hostname that Linux accepts. A container with a longer hostname never runs. */
 const HOSTNAME_LENGTH_MAX = 64;
+/** A longer hostname template is not turned into a pattern, because every node receives the pattern. */
+const TEMPLATE_LENGTH_MAX = 512;
 
 /**
  * Reports whether the node must include the container's hostname in the task's status. That is necessary only if the
@@ -30,13 +32,15 @@ export function hostnamesOf(task: Pick<Task, "spec" | "status">): string[] {
  * earlier specs count too, because their tasks keep running during an update.
  */
 export function hostnamePatternsOf(service: Service): string[] {
-  const patterns = retainedSpecsOf(service).flatMap(
-    (spec) =>
-      (spec.TaskTemplate.ContainerSpec.Hostname ?? "")
-        .replaceAll("{{.Service.Name}}", service.spec.Name)
-        .replaceAll(/\s*\{\{.*?\}\}\s*/gs, "*")
-        .toLowerCase() || [],
-  );
+  const patterns = retainedSpecsOf(service).flatMap((spec) => {
+    const { Hostname = "" } = spec.TaskTemplate.ContainerSpec;
+    if (Hostname.length > TEMPLATE_LENGTH_MAX) return "*";
+    const pattern = Hostname.replaceAll("{{.Service.Name}}", spec.Name).replaceAll(
+      /\s*\{\{.*?\}\}\s*/gs,
+      "*",
+    );
+    return pattern === "" ? [] : pattern.toLowerCase();
+  });
   return [...new Set(patterns)];
 }
 
