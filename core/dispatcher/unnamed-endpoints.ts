@@ -7,7 +7,7 @@
  *
  * An update can be expanded without the endpoints that the node already has. It needs only the peers' indexes.
  */
-import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { zstdDecompressSync } from "node:zlib";
 import { assert } from "../assert.ts";
 import type { NetworkId, NodeId, ServiceId } from "../ids.ts";
 import { formatIpv4, parseIpv4 } from "../ipv4.ts";
@@ -49,11 +49,15 @@ export function encodeUnnamed(
   removed: Iterable<FirstAddress>,
 ): UnnamedColumns {
   const groups = new Map<string, GroupRows>();
+  let last: GroupRows | undefined;
   const add = (group: GroupRows["group"], row: Row) => {
-    const key = JSON.stringify(group);
-    const known = groups.get(key);
-    if (known) known.rows.push(row);
-    else groups.set(key, { group, rows: [row] });
+    // Consecutive endpoints are usually in the same group, and comparing is faster than building the key.
+    if (!last || !isSameGroup(last.group, group)) {
+      const key = JSON.stringify(group);
+      last = groups.get(key) ?? { group, rows: [] };
+      groups.set(key, last);
+    }
+    last.rows.push(row);
   };
   for (const { serviceId, node, addresses, state } of put) {
     const networks = addresses.map(groupNetwork);
@@ -78,6 +82,15 @@ export function encodeUnnamed(
     nodes: packColumn(columns.nodes),
     states: packColumn(columns.states),
   };
+}
+
+function isSameGroup(a: GroupRows["group"], b: GroupRows["group"]): boolean {
+  if (a.serviceId !== b.serviceId || a.nodeId !== b.nodeId) return false;
+  if (a.networks.length !== b.networks.length) return false;
+  return a.networks.every(
+    ({ networkId, offset6 }, at) =>
+      networkId === b.networks[at]?.networkId && offset6 === b.networks[at].offset6,
+  );
 }
 
 type Column = Exclude<keyof UnnamedColumns, "groups">;
@@ -213,7 +226,7 @@ function packColumn(values: readonly number[]): string[] {
   for (let shift = 0; shift === 0 || (shift < 8 * VALUE_BYTES && bits >>> shift); shift += 8) {
     const plane = new Uint8Array(values.length);
     for (let at = 0; at < values.length; at += 1) plane[at] = (values[at] ?? 0) >>> shift;
-    planes.push(zstdCompressSync(plane).toString("base64"));
+    planes.push(Bun.zstdCompressSync(plane).toString("base64"));
   }
   return planes;
 }

@@ -3,7 +3,7 @@
  * repeated IDs and specs, so they shrink to about a tenth. The state worker encodes them, and posts each round to the
  * main thread as one message, which keeps that work off the main thread.
  */
-import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
+import { zstdDecompressSync } from "node:zlib";
 import type { AssignmentItem, AssignmentsMessage, SharedUpdate } from "../dispatcher/assignment.ts";
 import type { DispatchRound } from "../dispatcher/dispatch.ts";
 import { expandUnnamed, type PeerIds } from "../dispatcher/unnamed-endpoints.ts";
@@ -46,10 +46,16 @@ export function packRound({ updates, messages }: DispatchRound): DispatchedRound
     } else plain.push({ sessionId, message });
   }
   const lengths = parts.map(({ length }) => length);
+  const bytes = new Uint8Array(lengths.reduce((sum, length) => sum + length, 0));
+  let end = 0;
+  for (const part of parts) {
+    bytes.set(part, end);
+    end += part.length;
+  }
   return {
     shared: updates.map((one) => ({ ...one, steps: one.steps.map(packUpdate) })),
     plain,
-    packed: { sessionIds, lengths, bytes: new Uint8Array(Buffer.concat(parts)) },
+    packed: { sessionIds, lengths, bytes },
   };
 }
 
@@ -61,7 +67,8 @@ function needsMainThread({ kind, body }: AssignmentItem): boolean {
 
 function pack(value: SharedUpdate | AssignmentsMessage): Uint8Array {
   const bytes = Buffer.from(JSON.stringify(value));
-  return bytes.length < PACKED_BYTES_MIN ? bytes : zstdCompressSync(bytes);
+  // Bun's function takes a third of the time of node:zlib's for a small input. Only the latter can limit its output.
+  return bytes.length < PACKED_BYTES_MIN ? bytes : Bun.zstdCompressSync(bytes);
 }
 
 /**

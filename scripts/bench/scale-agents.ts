@@ -1,7 +1,8 @@
 /**
  * A process of simulated hosts. Each joins with the token, keeps a real session with the managers over mutual TLS, and
- * reports every task as running at once. Most discard the endpoints of other hosts. SAMPLES_MAX of them keep these, as
- * a real mesh does, so that the benchmark can tell when hosts balance over all tasks.
+ * reports every task as running at once. Every host receives every message, and decodes its own. A shared update is the
+ * same for all hosts, so this process decodes it once. SAMPLES_MAX hosts track the ready endpoints, so that the
+ * benchmark can tell when hosts know of all tasks.
  */
 import { startSession } from "../../agent/node/session/session.ts";
 import { systemRandom } from "../../agent/host/random.ts";
@@ -14,7 +15,6 @@ import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc, fetchRootCa } from "../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
-import { applyAssignments, emptyTable, type MeshTable } from "../../net/endpoints/table.ts";
 
 /** With `isDirect`, hosts connect to the leader itself rather than through another manager. */
 export type AgentsStart = { addr: string; token: string; count: number; isDirect?: boolean };
@@ -47,7 +47,9 @@ const report: AgentsReport = {
   ready: {},
   reasons: {},
 };
-const samples: MeshTable[] = [];
+/** The service of each ready endpoint by its key, and the number of ready endpoints of each service. */
+type Sample = { serviceIds: Map<string, string>; counts: Map<string, number> };
+const samples: Sample[] = [];
 
 function countReason(reason: string): void {
   const kind = reason
@@ -111,7 +113,7 @@ const hostname = (at: number) => `host${at}`;
 
 function startHost(
   host: Awaited<ReturnType<typeof join>>,
-  { table, isDirect }: { table: MeshTable | undefined; isDirect: boolean | undefined },
+  { sample, isDirect }: { sample: Sample | undefined; isDirect: boolean | undefined },
 ): void {
   let managers: ManagerAddress[] = host.managers;
   const told = new Map<string, TaskState>();
@@ -135,7 +137,7 @@ function startHost(
       }),
     dataPathAddr: host.dataPathAddr,
     onAssignments: (message, applied) => {
-      if (table) keep(table, message);
+      if (sample) keep(sample, message);
       // A real host also acknowledges only on request.
       if (message.isAckWanted) applied();
       const statuses = tasksIn(message).flatMap((item) => statusOf(item, told));
@@ -187,23 +189,27 @@ function statusOf(
   return [{ taskId: id, status: { state, atMs: Date.now(), message: state, container } }];
 }
 
-function keep(table: MeshTable, message: AssignmentsMessage): void {
-  const isComplete = message.type === "complete";
-  applyAssignments(table, { isComplete, put: message.put, removed: message.removed });
+function keep({ serviceIds, counts }: Sample, message: AssignmentsMessage): void {
+  const count = (serviceId: string | undefined, step: number) => {
+    if (serviceId !== undefined) counts.set(serviceId, (counts.get(serviceId) ?? 0) + step);
+  };
+  const remove = (key: string) => {
+    count(serviceIds.get(key), -1);
+    serviceIds.delete(key);
+  };
+  for (const key of message.type === "complete" ? serviceIds.keys() : message.removed) remove(key);
+  for (const { key, kind, body } of message.put) {
+    remove(key);
+    if (kind !== "endpoint" || !body.isReady) continue;
+    serviceIds.set(key, body.serviceId);
+    count(body.serviceId, 1);
+  }
 }
 
 function leastReady(): Record<string, number> {
-  const least: Record<string, number> = {};
-  for (const [at, table] of samples.entries()) {
-    const counts: Record<string, number> = {};
-    for (const { isReady, serviceId } of table.endpoints.values()) {
-      if (isReady) counts[serviceId] = (counts[serviceId] ?? 0) + 1;
-    }
-    for (const id of new Set([...Object.keys(least), ...Object.keys(counts)])) {
-      least[id] = at === 0 ? (counts[id] ?? 0) : Math.min(least[id] ?? 0, counts[id] ?? 0);
-    }
-  }
-  return least;
+  const least = (id: string) => Math.min(...samples.map(({ counts }) => counts.get(id) ?? 0));
+  const serviceIds = [...(samples[0]?.counts.keys() ?? [])];
+  return Object.fromEntries(serviceIds.map((id) => [id, least(id)]));
 }
 
 async function main(start: AgentsStart): Promise<void> {
@@ -215,8 +221,8 @@ async function main(start: AgentsStart): Promise<void> {
     for (let at = next++; at < count; at = next++) {
       const host = await join(start, caCertificatePem, at);
       const isSample = at % everyNth === 0 && samples.length < SAMPLES_MAX;
-      if (isSample) samples.push(emptyTable());
-      startHost(host, { table: isSample ? samples.at(-1) : undefined, isDirect: start.isDirect });
+      if (isSample) samples.push({ serviceIds: new Map(), counts: new Map() });
+      startHost(host, { sample: isSample ? samples.at(-1) : undefined, isDirect: start.isDirect });
     }
   };
   await Promise.all(Array.from({ length: JOINS_AT_ONCE }, worker));

@@ -81,13 +81,12 @@ export function startAttempt(connection: RpcConnection, deps: AttemptDeps) {
   const generations = followGenerations({
     cache,
     unpack: deps.unpack ?? unpackUpdate,
+    onSettings: (settings) => {
+      managers.learn(settings.managers);
+      session?.heartbeats.every(settings.heartbeatPeriodMs, settings.isHeartbeatScaled);
+    },
     deliver: (message, generation) => {
       clearTimeout(completeTimer);
-      for (const { kind, body } of message.put) {
-        if (kind !== "settings") continue;
-        managers.learn(body.managers);
-        session?.heartbeats.every(body.heartbeatPeriodMs, body.isHeartbeatScaled);
-      }
       // The acknowledgement is a one-way message. Losing it is harmless: the leader just waits until its timeout.
       deps.onAssignments(message, () => {
         if (!session || hasEnded) return;

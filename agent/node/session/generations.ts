@@ -3,7 +3,7 @@
  * (generation). The first message must contain all assignments. The session is closed if a number is skipped, or if the
  * leader reports a message that never arrives. The next session then resynchronizes.
  */
-import type { AssignmentsMessage } from "../../../core/dispatcher/assignment.ts";
+import type { AssignmentsMessage, NodeSettings } from "../../../core/dispatcher/assignment.ts";
 import { unpackMessage, type unpackUpdate } from "../../../core/leader/worker-update.ts";
 import { assignmentsMessage } from "../../../net/rpc/schemas.ts";
 import type { AssignmentCache } from "./assignment-cache.ts";
@@ -31,6 +31,8 @@ export type Generations = {
 export function followGenerations(options: {
   cache: AssignmentCache;
   unpack: typeof unpackUpdate;
+  /** Called before `deliver` for a message that contains the node's settings. */
+  onSettings?(settings: NodeSettings): void;
   deliver(message: AssignmentsMessage, generation: number): void;
   onGap(reason: string): void;
 }): Generations {
@@ -51,6 +53,7 @@ export function followGenerations(options: {
       return;
     }
     generation = message.generation;
+    for (const { kind, body } of message.put) if (kind === "settings") options.onSettings?.(body);
     deliver(cache.take(message), generation);
   };
   return {

@@ -26,7 +26,8 @@ async function open(
   const sessions = createNodeSessions({
     manager: {
       state: {
-        request: async ({ description }: { description: NodeDescription }) => {
+        request: async ({ type, description }: { type: string; description: NodeDescription }) => {
+          if (type === "find-endpoints") return { type: "endpoints", endpoints: [] };
           stored = description;
           return { type: "session", heartbeatPeriodMs };
         },
@@ -124,4 +125,12 @@ test.each([
     packed: { sessionIds: [], lengths: [], bytes: new Uint8Array() },
   });
   expect(ticks.at(-1)).toBe(ms);
+});
+
+test("only a node with a session may look up tasks", async () => {
+  const { answer, sessions, connection } = await open(true, 1_000);
+  const find = async () => sessions.handlers["find-endpoints"]?.({ name: "web-1" }, connection);
+  expect(await find()).toEqual({ endpoints: [] });
+  sessions.onStateOutput({ type: "session-end", sessionId: answer?.sessionId ?? "", reason: "" });
+  expect(await find().catch((error: unknown) => error)).toMatchObject({ code: "forbidden" });
 });
