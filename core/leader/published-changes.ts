@@ -9,6 +9,7 @@ import { exitedOnItsOwn } from "../placement/may-restart.ts";
 import type { Change } from "../store/action.ts";
 import type { ChangedTasks } from "../threads/protocol.ts";
 
+/** Returns the fields `changes` and `tasks` of an `applied` message. */
 export function publishedChanges(all: readonly Change[]): {
   changes: Change[];
   tasks?: ChangedTasks[];

@@ -13,6 +13,7 @@ export type HeartbeatBatch = {
   flush(): void;
 };
 
+/** Creates an empty batch. Its timer runs only while heartbeats are waiting. */
 export function createHeartbeatBatch(): HeartbeatBatch {
   const waiting: (() => void)[] = [];
   let timer: Timer | undefined;

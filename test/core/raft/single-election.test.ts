@@ -7,7 +7,7 @@ import { seededRandom } from "../../../core/random.ts";
 
 const TICK_MS = 100;
 const STEP_MS = 10;
-const RUN_MS = 5_000;
+const RUN_MS = 10_000;
 const DEAD_LEADER = "z";
 const SEEDS = Array.from({ length: 100 }, (_, seed) => seed);
 
