@@ -72,9 +72,10 @@ describeLab("a large service", { hosts: 3, agents: true }, (made) => {
   });
 
   test("rejects an invalid label", async () => {
-    const update = (label: string) => docker(`service update --detach --label-add ${label} web`);
-    await expect(update("shoal.subset=0")).rejects.toThrow("not a valid subset size");
-    await expect(update("shoal.balance.affinity=client")).rejects.toThrow("conflicts with");
+    const errorOf = (label: string) =>
+      docker(`service update --detach --label-add ${label} web`).catch(String);
+    expect(await errorOf("shoal.subset=0")).toContain("not a valid subset size");
+    expect(await errorOf("shoal.balance.affinity=client")).toContain("conflicts with");
   });
 
   test("each node balances over its subset, and every task is in two subsets", async () => {
@@ -107,6 +108,7 @@ describeLab("a large service", { hosts: 3, agents: true }, (made) => {
   });
 
   test("an open connection is counted for its task, and survives turning subsets off and on", async () => {
+    const tasks = await docker("service ps -q --no-trunc web");
     const release = await hold(lab.client.enter(holdCommand(lab.host(2).address, PORT)));
     const counted = await waitFor("the connection to be counted", async () => {
       const unix = lab.host(1).agentSocket();
@@ -122,7 +124,8 @@ describeLab("a large service", { hosts: 3, agents: true }, (made) => {
     }
     const { failure, answers } = await release();
     expect([failure, answers.length]).toEqual([undefined, 1]);
-    expect(await docker("service ps -q --no-trunc web")).toContain(counted);
+    expect(tasks).toContain(counted);
+    expect(await docker("service ps -q --no-trunc web")).toBe(tasks);
   });
 
   test("a rolling update loses no request", async () => {
@@ -135,9 +138,11 @@ describeLab("a large service", { hosts: 3, agents: true }, (made) => {
     });
     try {
       await docker("service update --env-add VERSION=new{{.Task.Slot}} web");
-      const { failures, answers } = await load.stop();
-      expect(failures).toEqual([]);
-      expect(slotsIn(Object.keys(answers).join("\n"))).toContain("new9");
+      await waitFor("responses from all new tasks", async () => {
+        const slots = slotsIn(Object.keys((await load.soFar()).answers).join("\n"));
+        return SLOTS.every((slot) => slots.includes(`new${slot}`));
+      });
+      expect((await load.stop()).failures).toEqual([]);
     } finally {
       load.kill();
     }

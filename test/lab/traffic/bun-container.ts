@@ -3,7 +3,10 @@
  */
 import { existsSync } from "node:fs";
 
-/** Returns `docker service create` flags that mount Bun at /bin/bun, this folder at /traffic, and the `more` paths. */
+/**
+ * Returns `docker service create` flags that mount Bun at /bin/bun, this folder at /traffic, and the `more` paths. They
+ * are sorted by source, because `docker service update` sorts them, and a new order would replace the tasks.
+ */
 export function bunMounts(...more: (readonly [source: string, target: string])[]): string[] {
   return [
     ...["/lib", "/lib64", "/usr/lib"]
@@ -14,5 +17,6 @@ export function bunMounts(...more: (readonly [source: string, target: string])[]
   ]
     .map(([source, target]) => `type=bind,source=${source},target=${target},readonly`)
     .concat(more.map(([source, target]) => `type=bind,source=${source},target=${target}`))
+    .sort()
     .flatMap((mount) => ["--mount", mount]);
 }
