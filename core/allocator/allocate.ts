@@ -16,6 +16,7 @@ import { slotNameOf } from "../objects/stateful.ts";
 import type { Task, TaskNetwork } from "../objects/task.ts";
 import {
   closeDraft,
+  isFull,
   openDraft,
   type PlanDraft,
   updateService,
@@ -57,6 +58,7 @@ export const planAllocation: Planner = (input) => {
     results.set(service.id, allocateService(draft, service, pools, ports));
   }
   for (const task of tasks) {
+    if (isFull(draft)) break;
     const service = input.view.service(task.serviceId);
     if (service === undefined) continue;
     const endpoint = results.get(service.id) ?? service.endpoint;

@@ -9,7 +9,7 @@
  */
 import { isStateful } from "../objects/stateful.ts";
 import { type Task, taskName } from "../objects/task.ts";
-import { mayStillRun } from "../placement/slot.ts";
+import { mayStillRun, tasksInSlot } from "../placement/slot.ts";
 import { addressesOf, pinnedNodeOf } from "../placement/stateful.ts";
 import type { PlanInput } from "../store/plan.ts";
 import { holdsAddresses } from "../store/claims.ts";
@@ -49,16 +49,13 @@ export function takeSlotAddresses(
   const service = view.service(task.serviceId);
   if (!service || !isStateful(service.spec)) return taken;
   const pinnedNodeId = pinnedNodeOf(view, service, task.slot, nowMs);
-  const predecessor = view
-    .tasksByService(service.id)
-    .find(
-      (other) =>
-        other.slot === task.slot &&
-        other.id !== task.id &&
-        holdsAddresses(other) &&
-        other.networks?.some(({ address }) => address !== undefined) &&
-        mayStillRun(view, other, pinnedNodeId),
-    );
+  const predecessor = tasksInSlot(view, service.id, task.slot).find(
+    (other) =>
+      other.id !== task.id &&
+      holdsAddresses(other) &&
+      other.networks?.some(({ address }) => address !== undefined) &&
+      mayStillRun(view, other, pinnedNodeId),
+  );
   if (predecessor)
     return `waiting for task ${taskName(predecessor)} to stop and release the slot's addresses`;
   for (const [networkId, address] of Object.entries(addressesOf(view, service, task.slot))) {

@@ -29,6 +29,7 @@ import { nodeFit } from "../placement/node-fit.ts";
 import {
   closeDraft,
   waitDeadline,
+  newTaskLimit,
   openDraft,
   type PlanDraft,
   planUnlessIdle,
@@ -83,7 +84,8 @@ function planReplicatedJob(
   }
   // Cap the number of tasks. The API enforces this limit, but a job created by an older version may exceed it.
   const slotMax = Math.min(totalCount, TASKS_PER_SERVICE_MAX);
-  for (let number = 1; number <= slotMax; number += 1) {
+  let allowance = newTaskLimit(draft);
+  for (let number = 1; number <= slotMax && allowance > 0; number += 1) {
     const slot = byNumber.get(number) ?? {
       key: String(number),
       number,
@@ -96,6 +98,8 @@ function planReplicatedJob(
     active.add(number);
     if (active.size > concurrentMax) break;
     createTask(draft, { service, slot });
+    allowance -= 1;
+    draft.newTaskBudget -= 1;
   }
 }
 

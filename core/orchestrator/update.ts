@@ -48,6 +48,7 @@ import {
 import { canaryMessage, isCanaryWaiting } from "./canary.ts";
 import type { Moves } from "./drain.ts";
 import {
+  newTaskLimit,
   waitDeadline,
   type PlanDraft,
   plannedService,
@@ -184,13 +185,16 @@ function startSlots(round: Round, waiting: readonly Progress[]): Progress[] {
     !isBroken(item) || slotObstacle(draft.view, service, item.slot.number) === undefined;
   let busyCount = [...busy].filter(usesParallelism).length;
   const started: Progress[] = [];
-  for (const item of order.sort((a, b) => rank(a) - rank(b))) {
+  const startedMax = newTaskLimit(draft);
+  for (const item of availability ? order.sort((a, b) => rank(a) - rank(b)) : order) {
+    if (started.length >= startedMax) break;
     if (!isBroken(item) && config.parallelism !== 0 && busyCount >= config.parallelism) break;
     if (!startSlot(round, item)) continue;
     started.push(item);
     busy.add(item);
     if (usesParallelism(item)) busyCount += 1;
   }
+  draft.newTaskBudget -= started.length;
   return started;
 }
 
@@ -412,6 +416,7 @@ function stopDuplicates(
   order: Settings["order"],
   availability: Availability | undefined,
 ): boolean {
+  if (item.clean.length + item.dirty.length < 2) return false;
   const [best, ...rest] = inKeepOrder(item.clean);
   const [serving, ...outdated] = inKeepOrder(item.dirty, (task) => isPreparedFor(best, task));
   const ended = [...rest, ...outdated];
@@ -465,7 +470,7 @@ function isInProgress(
 /** Sorts waiting slots for updating: slots without a running task first, then by number. */
 function inStartOrder(waiting: readonly Progress[]): Progress[] {
   const isServing = (item: Progress) => item.dirty.some((task) => task.status.state === "running");
-  return [...waiting].sort((a, b) => Number(isServing(a)) - Number(isServing(b)));
+  return [...waiting.filter((item) => !isServing(item)), ...waiting.filter(isServing)];
 }
 
 /** Creates the slot's new task. Returns false if the availability limit does not allow stopping its old task. */
@@ -583,7 +588,7 @@ function planDeadline(round: Round): boolean {
       progressAt(movedAtMs(view, task));
     }
   }
-  const [first] = stuck.sort(compareTasks);
+  const first = stuck.reduce((a, b) => (a && compareTasks(a, b) < 0 ? a : b), stuck[0]);
   const wait = availabilityWait(round);
   const isStalled = first !== undefined || (wait !== undefined && busy.size === 0);
   if (!isStalled || deadlineMs === Number.POSITIVE_INFINITY) return false;

@@ -6,7 +6,7 @@ import { type Volume, volumeId } from "../objects/volume.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type VolumeTask, volumesOf } from "../volumes/task-volumes.ts";
 import { isDisconnected } from "./disconnected-tasks.ts";
-import { shouldRun } from "./slot.ts";
+import { shouldRun, tasksInSlot } from "./slot.ts";
 
 /**
  * How a copy relates to a slot:
@@ -85,7 +85,9 @@ export function copyLookup(view: Pick<ClusterView, "volumesByName">): (name: str
 /** Creates the lookup for one planner run. It reads only what the queried tasks need, and caches it. */
 export function findDataPlaces(view: ClusterView): DataPlaces {
   const copiesOf = copyLookup(view);
-  const slotsByService = new Map<string, Map<number, Task[]>>();
+  // The API's view parses a service's tasks anew on every read.
+  const lists = new Map<string, readonly Task[]>();
+  const tasksByService = (id: string) => lists.getOrInsertComputed(id, view.tasksByService);
   /** For each volume name and service name, the nodes on which tasks that should run mount the volume. */
   let mounted: Map<string, Map<string, Set<NodeId>>> | undefined;
   /** For each volume name and service name, the places of the kinds `shared` and `unused`. */
@@ -131,10 +133,7 @@ export function findDataPlaces(view: ClusterView): DataPlaces {
 
   /** The task history covers nodes that do not report volumes, and the moment before a new volume is reported. */
   const fromHistory = (task: VolumeTask, name: string): Place[] => {
-    const slots = slotsByService.getOrInsertComputed(task.serviceId, () =>
-      Map.groupBy(view.tasksByService(task.serviceId), ({ slot }) => slot),
-    );
-    const users = (slots.get(task.slot) ?? []).filter((other) =>
+    const users = tasksInSlot({ tasksByService }, task.serviceId, task.slot).filter((other) =>
       volumesOf(other).some((mount) => mount.name === name),
     );
     const nodeId = lastStarted(view, users)?.nodeId;

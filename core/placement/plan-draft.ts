@@ -15,6 +15,11 @@ const NEW_TASKS_MAX = 8_000;
  * NEW_TASKS_MAX.
  */
 const NEW_TASKS_PER_SERVICE_MIN = 100;
+/**
+ * The number of actions at which the allocator and the scheduler leave the remaining tasks to the next round. A round
+ * could not propose many more (store/cut-plan.ts), so planning them would be repeated work.
+ */
+const ACTIONS_MAX = 12_000;
 
 /**
  * A planner's input, together with the store actions that it has collected so far. The planners are the orchestrators,
@@ -28,7 +33,7 @@ export type PlanDraft = PlanInput & {
   stoppedIds: Set<TaskId>;
   /** The update action collected so far for each service. Further changes to the service are merged into it. */
   serviceUpdates: Map<ServiceId, UpdateAction>;
-  /** How many more missing replicas may be created in this orchestrator run (see `takeNewTaskBudget`). */
+  /** How many more tasks may be created in this orchestrator run (see `takeNewTaskBudget`). */
   newTaskBudget: number;
 };
 
@@ -48,6 +53,10 @@ export function openDraft(input: PlanInput): PlanDraft {
 export function closeDraft(draft: PlanDraft): Plan {
   const { actions, reasons, wakeAtMs } = draft;
   return { actions, reasons, ...(wakeAtMs === undefined ? {} : { wakeAtMs }) };
+}
+
+export function isFull(draft: PlanDraft): boolean {
+  return draft.actions.length >= ACTIONS_MAX;
 }
 
 /**
@@ -79,10 +88,14 @@ export function planUnlessIdle<T extends object>(
  * One service gets up to half of the remaining budget.
  */
 export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
-  const limit = Math.max(Math.floor(draft.newTaskBudget / 2), NEW_TASKS_PER_SERVICE_MIN);
-  const taken = Math.min(missing, limit);
+  const taken = Math.min(missing, newTaskLimit(draft));
   draft.newTaskBudget -= taken;
   return taken;
+}
+
+/** Returns how many tasks the next service may create. The caller deducts those that it creates from the budget. */
+export function newTaskLimit({ newTaskBudget }: PlanDraft): number {
+  return Math.max(Math.floor(newTaskBudget / 2), NEW_TASKS_PER_SERVICE_MIN);
 }
 
 /** Requests that the planners run again at `atMs`, which must be in the future. The earliest requested time wins. */

@@ -6,7 +6,7 @@
  * Invariant: a new task is held back (desired state `ready`) while an old task of its slot may still be running. Two
  * tasks of a slot therefore run at the same time only in a start-first update.
  */
-import { type NodeId, newId, type UnixMs } from "../ids.ts";
+import { type NodeId, newId, type ServiceId, type UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import { replacedAfterMs, stopsAfterMs } from "../objects/when-silent.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
@@ -94,6 +94,21 @@ export function slotsOf(tasks: readonly Task[]): Slot[] {
   numbered.forEach((slot) => void slots.push(slot));
   for (const slot of slots) if (slot.tasks.length > 1) slot.tasks.sort(compareTasks);
   return slots;
+}
+
+/** A list of tasks never changes, so it is grouped only once, however many of its slots are looked up. */
+const groupedLists = new WeakMap<readonly Task[], Map<number, Task[]>>();
+
+/** Returns the tasks of one numbered slot, ordered by ID. */
+export function tasksInSlot(
+  view: Pick<TaskView, "tasksByService">,
+  serviceId: ServiceId,
+  number: number,
+): readonly Task[] {
+  const bySlot = groupedLists.getOrInsertComputed(view.tasksByService(serviceId), (tasks) =>
+    Map.groupBy(tasks, ({ slot }) => slot),
+  );
+  return bySlot.get(number) ?? [];
 }
 
 /** Reports whether the task should run, now or after a delay. Also returns true for a job task that has completed. */

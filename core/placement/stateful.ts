@@ -35,7 +35,7 @@ import type { ClusterView } from "../store/view.ts";
 import { nextTaskOf } from "../volumes/task-volumes.ts";
 import { findDataPlaces } from "./data-places.ts";
 import { type PlanDraft, plannedService, updateService, wakeAt } from "./plan-draft.ts";
-import { compareTasks, shouldRun, type Slot } from "./slot.ts";
+import { compareTasks, shouldRun, type Slot, tasksInSlot } from "./slot.ts";
 import { isSameSpec } from "./task-dirty.ts";
 import { hasRouteLabels } from "../ingress/labels.ts";
 
@@ -280,8 +280,5 @@ function addressesIn(view: ClusterView, tasks: readonly Task[]): Record<NetworkI
 }
 
 function tasksOf(view: ClusterView, service: Service, slotNumber: number): Task[] {
-  return view
-    .tasksByService(service.id)
-    .filter((task) => task.slot === slotNumber)
-    .sort(compareTasks);
+  return tasksInSlot(view, service.id, slotNumber).toSorted(compareTasks);
 }

@@ -1,12 +1,12 @@
 /**
  * The scheduler, which assigns pending tasks to nodes.
  *
- * Tasks of one service version are scheduled together: the filters run once per node, and each task then goes to the
- * best remaining node (spread.ts). Tasks that wait for dependencies are skipped (placement/start-order.ts). For a
+ * Tasks of one service version are scheduled together: each goes to the best remaining node that passes the filters
+ * (spread.ts). Tasks that wait for dependencies are skipped (placement/start-order.ts). For a
  * global task or a pinned stateful slot, only its own node is checked. A task with local volumes goes to its data if it
  * can (near-data.ts). An unschedulable task stays pending, with the reason in `status.err`.
  *
- * Cost: O(groups × nodes) filter checks and O(tasks × log nodes) comparisons. Source: SwarmKit
+ * Cost: O(groups × nodes) to order the nodes, and O(log nodes) per task and rejected node. Source: SwarmKit
  * manager/scheduler/scheduler.go.
  */
 import { convergedVersionOf } from "../objects/service.ts";
@@ -14,7 +14,13 @@ import type { Task } from "../objects/task.ts";
 import { isSlotStopped } from "../objects/stateful.ts";
 import { dataNotice } from "../placement/data-notice.ts";
 import { type DataPlaces, findDataPlaces, type Place } from "../placement/data-places.ts";
-import { closeDraft, openDraft, type PlanDraft, updateTask } from "../placement/plan-draft.ts";
+import {
+  closeDraft,
+  isFull,
+  openDraft,
+  type PlanDraft,
+  updateTask,
+} from "../placement/plan-draft.ts";
 import { waitingTasks } from "../placement/slot.ts";
 import { dependencyWaitOf } from "../placement/start-order.ts";
 import { pinnedNodeOf } from "../placement/stateful.ts";
@@ -36,7 +42,7 @@ import {
 import { chooseNearData } from "./near-data.ts";
 import { observeCapacity, releaseSlotReservation } from "./reserved-capacity.ts";
 import { failureKey, type NodeInfo, occupy, takeGenericResources } from "../placement/node-info.ts";
-import { buildTree, type Candidate, choose, place } from "./spread.ts";
+import { buildTree, type Candidate, choose, discard, place } from "./spread.ts";
 
 const PENDING_MESSAGE = "pending task scheduling";
 
@@ -51,6 +57,7 @@ export const planSchedule: Planner = (input) => {
   const groups = new Map<string, [Task, ...Task[]]>();
   const waits = new Map<string, string | undefined>();
   for (const task of pending) {
+    if (isFull(draft)) break;
     const service = input.view.service(task.serviceId);
     if (service && !waits.has(service.id)) {
       waits.set(service.id, dependencyWaitOf(input.view, service)?.message);
@@ -87,6 +94,7 @@ export const planSchedule: Planner = (input) => {
   }
   const allNodes = [...infos.values()];
   const unscheduled = [...groups.values()].flatMap((group) => {
+    if (isFull(draft)) return [];
     const [first, ...rest] = group.filter(
       (task) => !placeNearData(draft, task, infos, draft.places.of(task)),
     );
@@ -168,20 +176,23 @@ function placeGroup(
   );
   const tree = buildTree(
     descriptors,
-    infos.map((info) => ({
-      candidate: candidateOf(info, requirements, key),
-      isSuitable: !failedFilter(requirements, info),
-    })),
+    infos.map((info) => ({ candidate: candidateOf(info, requirements, key), isSuitable: true })),
   );
   const unscheduled: Task[] = [];
   for (const task of group) {
-    const chosen = choose(tree);
+    if (isFull(draft)) break;
+    // The filters run only on the nodes that come up, so a small service does not pay for all nodes.
+    let chosen = choose(tree);
+    while (chosen && failedFilter(requirements, chosen.info)) {
+      discard(tree, descriptors, chosen);
+      chosen = choose(tree);
+    }
     if (chosen === undefined) {
       unscheduled.push(task);
       continue;
     }
     assign(draft, task, chosen.info, "scheduler assigned task to node");
-    place(tree, descriptors, chosen, failedFilter(requirements, chosen.info) === undefined);
+    place(tree, descriptors, chosen, true);
   }
   return { requirements, tasks: unscheduled };
 }

@@ -37,16 +37,15 @@ export function buildTree(
   nodes: Iterable<{ candidate: Candidate; isSuitable: boolean }>,
 ): Branch {
   const root = emptyBranch();
-  const leaves = new Set<Branch>();
+  const leaves: Branch[] = [];
   for (const { candidate, isSuitable } of nodes) {
-    for (const branch of pathOf(root, descriptors, candidate)) {
-      branch.taskCount += candidate.serviceCount;
-      if (isSuitable) branch.candidateCount += 1;
+    let leaf = root;
+    for (leaf of pathOf(root, descriptors, candidate)) {
+      leaf.taskCount += candidate.serviceCount;
+      if (isSuitable) leaf.candidateCount += 1;
     }
     if (!isSuitable) continue;
-    const leaf = leafOf(root, descriptors, candidate);
-    leaf.candidates.push(candidate);
-    leaves.add(leaf);
+    if (leaf.candidates.push(candidate) === 1) leaves.push(leaf);
   }
   for (const { candidates } of leaves) {
     for (let position = candidates.length >> 1; position >= 0; position -= 1)
@@ -82,16 +81,17 @@ export function place(
   isStillSuitable: boolean,
 ): void {
   candidate.serviceCount += 1;
-  for (const branch of pathOf(root, descriptors, candidate)) {
-    branch.taskCount += 1;
-    if (!isStillSuitable) branch.candidateCount -= 1;
-  }
-  const { candidates } = leafOf(root, descriptors, candidate);
-  assert(candidates[0] === candidate, "place() must be called with the candidate chosen last");
-  if (!isStillSuitable) {
-    const last = candidates.pop();
-    if (last && last !== candidate) candidates[0] = last;
-  }
+  for (const branch of pathOf(root, descriptors, candidate)) branch.taskCount += 1;
+  if (isStillSuitable) siftDown(heapOf(root, descriptors, candidate), 0);
+  else discard(root, descriptors, candidate);
+}
+
+/** Removes `candidate`, which must be the last result of `choose`, from the tree. Its tasks still count. */
+export function discard(root: Branch, descriptors: readonly string[], candidate: Candidate): void {
+  for (const branch of pathOf(root, descriptors, candidate)) branch.candidateCount -= 1;
+  const candidates = heapOf(root, descriptors, candidate);
+  const last = candidates.pop();
+  if (last && last !== candidate) candidates[0] = last;
   siftDown(candidates, 0);
 }
 
@@ -100,7 +100,8 @@ function siftDown(heap: Candidate[], start: number): void {
   const moving = heap[start];
   let position = start;
   while (moving) {
-    const [left, right] = [heap[2 * position + 1], heap[2 * position + 2]];
+    const left = heap[2 * position + 1];
+    const right = heap[2 * position + 2];
     const isRight = left && right && compareCandidates(right, left) < 0;
     const better = isRight ? right : left;
     if (!better || compareCandidates(moving, better) < 0) break;
@@ -149,6 +150,8 @@ function pathOf(root: Branch, descriptors: readonly string[], { info }: Candidat
   return path;
 }
 
-function leafOf(root: Branch, descriptors: readonly string[], candidate: Candidate): Branch {
-  return pathOf(root, descriptors, candidate).at(-1) ?? root;
+function heapOf(root: Branch, descriptors: readonly string[], chosen: Candidate): Candidate[] {
+  const { candidates } = pathOf(root, descriptors, chosen).at(-1) ?? root;
+  assert(candidates[0] === chosen, "Only the candidate that was chosen last can be changed");
+  return candidates;
 }

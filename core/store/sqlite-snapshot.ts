@@ -20,9 +20,13 @@ export function encodeSnapshot(
   index: RaftIndex,
   bodies: Iterable<{ table: TableName; body: string }>,
 ): Uint8Array<ArrayBuffer> {
-  const lines = [JSON.stringify({ index })];
-  for (const { table, body } of bodies) lines.push(`${table}\t${body}`);
-  const text = new TextEncoder().encode(lines.join("\n"));
+  // The lines are encoded one at a time, because a list of them and their joined text would triple the memory needed.
+  const sink = new Bun.ArrayBufferSink();
+  sink.start({ asUint8Array: true });
+  sink.write(JSON.stringify({ index }));
+  for (const { table, body } of bodies) sink.write(`\n${table}\t${body}`);
+  // The cast is safe: the sink was started with `asUint8Array`.
+  const text = sink.end() as Uint8Array;
   const compressed = Bun.zstdCompressSync(text, { level: ZSTD_LEVEL });
   const data = new Uint8Array(HEADER_BYTES + compressed.length);
   data.set(MAGIC, 0);
@@ -76,7 +80,7 @@ export function decodeSnapshot(data: Uint8Array): { index: RaftIndex; rows: Row[
   return { index, rows };
 }
 
-/** Yields a view's objects in snapshot order. Passing them to `encodeSnapshot` allows two states to be compared. */
+/** Yields a view's objects in snapshot order. They equal the bodies in state.db. */
 export function* bodiesOf(view: ClusterView): Generator<{ table: TableName; body: string }> {
   const lists: { [T in TableName]: readonly object[] } = {
     cluster: [view.cluster()].filter((cluster) => cluster !== undefined),

@@ -26,7 +26,7 @@ import type { Change, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";
 import { applyEntry } from "./apply.ts";
 import { createMemoryRows, type MemoryRows, type Row, TABLE_NAMES } from "./memory-rows.ts";
-import { decodeSnapshot, encodeSnapshot } from "./sqlite-snapshot.ts";
+import { bodiesOf, decodeSnapshot, encodeSnapshot } from "./sqlite-snapshot.ts";
 import { PLAINTEXT_ROWS, type RowEncoding } from "./sqlite-row-form.ts";
 import { createSqliteView } from "./sqlite-view.ts";
 import type { ClusterView } from "./view.ts";
@@ -316,10 +316,9 @@ function stateStore(
     },
     snapshot: () => {
       persist();
-      return {
-        index: rows.index,
-        data: encodeSnapshot(rows.index, storedBodies(database, encoding)),
-      };
+      // Encoding the rows in memory is faster than decrypting those in the file, which are only checked for corruption.
+      verifyRows(database);
+      return { index: rows.index, data: encodeSnapshot(rows.index, bodiesOf(rows)) };
     },
     restore: (data, position) => {
       const contents = decodeSnapshot(data);
@@ -468,22 +467,40 @@ function* storedBodies(
   encoding: RowEncoding,
 ): Generator<{ table: TableName; body: string }> {
   for (const table of TABLE_NAMES) {
-    const columns = [...COLUMNS[table], "body", "checksum"];
-    const query = database.query<Record<string, string | number | null>, []>(
-      `SELECT ${columns.join(", ")} FROM ${table} ORDER BY id`,
-    );
+    const query = database.query<StoredColumns, []>(`${selectAll(table)} ORDER BY id`);
     for (const row of query.all()) {
-      const { body, checksum } = row;
-      const values = [...COLUMNS[table], "body"].map((name) => row[name] ?? null);
-      if (typeof body !== "string" || checksumOf(values) !== checksum) {
-        throw new UnusableStateError(`${table} ${row["id"]} does not match its checksum`);
-      }
-      if (!encoding.matches(body)) throw encodingMismatchError(isSealedText(body));
-      // The schema guarantees these column types.
-      const { id, version } = row as { id: string; version: number };
-      yield { table, body: encoding.open(table, { id, version, body }) };
+      const stored = checkedRow(table, row);
+      if (!encoding.matches(stored.body)) throw encodingMismatchError(isSealedText(stored.body));
+      yield { table, body: encoding.open(table, stored) };
     }
   }
+}
+
+/**
+ * Verifies the checksum of every stored row, without decrypting it.
+ * @throws {UnusableStateError} if a row does not match its checksum.
+ */
+function verifyRows(database: Database): void {
+  for (const table of TABLE_NAMES) {
+    const query = database.query<StoredColumns, []>(selectAll(table));
+    for (const row of query.iterate()) checkedRow(table, row);
+  }
+}
+
+type StoredColumns = Record<string, string | number | null>;
+
+function selectAll(table: TableName): string {
+  return `SELECT ${COLUMNS[table].join(", ")}, body, checksum FROM ${table}`;
+}
+
+function checkedRow(table: TableName, row: StoredColumns) {
+  const { body, checksum } = row;
+  const values = [...COLUMNS[table], "body"].map((name) => row[name] ?? null);
+  if (typeof body !== "string" || checksumOf(values) !== checksum) {
+    throw new UnusableStateError(`${table} ${row["id"]} does not match its checksum`);
+  }
+  // The schema guarantees these column types.
+  return row as { id: string; version: number; body: string };
 }
 
 function encodingMismatchError(isSealed: boolean): UnusableStateError {
