@@ -43,6 +43,7 @@ import {
   activeTasksIn,
 } from "../placement/slot.ts";
 import { pruneSlotRecords, planPinnedNodes } from "../placement/stateful.ts";
+import { isTaskDirty } from "../placement/task-dirty.ts";
 import { planUpdate } from "./update.ts";
 import { shutdownPhaseOf } from "../objects/host-shutdown.ts";
 
@@ -95,7 +96,7 @@ function planService(draft: PlanDraft, service: Service): void {
 }
 
 /**
- * Reports whether the slot needs no work: it has a single, up-to-date, live task on a usable node, and any earlier tasks
+ * Reports whether the slot needs no restart or move: it has a single live task on a usable node, and any earlier tasks
  * are only history. Nearly all slots of a large service are like that, so skipping them keeps planning cheap.
  */
 function isQuiet(
@@ -106,12 +107,13 @@ function isQuiet(
   const task = tasks.at(-1);
   if (task === undefined || leaving.length > 0) return false;
   const { desiredState, specVersion, status, nodeId } = task;
-  if (desiredState !== "running" || specVersion !== service.specVersion) return false;
+  if (desiredState !== "running" || isTaskDead(status.state) || nodeId === undefined) return false;
+  const isCurrent = specVersion === service.specVersion;
   // A replacement counts towards the parallelism of drains and updates until it is running.
-  if (tasks.length > 1 && (status.state !== "running" || tasks.find(shouldRun) !== task)) {
-    return false;
-  }
-  if (isTaskDead(status.state) || nodeId === undefined) return false;
+  if (status.state !== "running" && (tasks.length > 1 || !isCurrent)) return false;
+  if (tasks.find(shouldRun) !== task) return false;
+  // An update in progress looks at quiet slots too, so an outdated task is only needed here to start one.
+  if (!isCurrent && !isUpdateActive(service) && isTaskDirty(view, service, task)) return false;
   const node = view.node(nodeId);
   if (shutdownPhaseOf(node) !== undefined) return false;
   return node !== undefined && node.spec.Availability !== "drain" && node.status.state !== "down";

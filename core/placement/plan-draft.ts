@@ -85,7 +85,6 @@ export function planUnlessIdle<T extends object>(
 
 /**
  * Returns how many of a service's `missing` tasks to create now, and deducts them from the run's budget of new tasks.
- * One service gets up to half of the remaining budget.
  */
 export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
   const taken = Math.min(missing, newTaskLimit(draft));
@@ -93,7 +92,7 @@ export function takeNewTaskBudget(draft: PlanDraft, missing: number): number {
   return taken;
 }
 
-/** Returns how many tasks the next service may create. The caller deducts those that it creates from the budget. */
+/** Returns how many tasks the next service may create: half of the remaining budget. The caller deducts them. */
 export function newTaskLimit({ newTaskBudget }: PlanDraft): number {
   return Math.max(Math.floor(newTaskBudget / 2), NEW_TASKS_PER_SERVICE_MIN);
 }

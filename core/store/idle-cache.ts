@@ -23,7 +23,7 @@ export type IdleCache = {
     key: { planner: object; object: object; nowMs: UnixMs },
     plan: (view: ClusterView) => Idleness,
   ): UnixMs | undefined;
-  /** Keeps the running call from being remembered. Code that uses data without reading it from the view must call this. */
+  /** Keeps the running call from being remembered. Call it when using state that was not read from the given view. */
   bypass(): void;
 };
 

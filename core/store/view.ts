@@ -1,7 +1,7 @@
 /**
  * Read-only access to the replicated state. Planners, the dispatcher and the API see the cluster only through this
  * type. It is backed by a SQLite read transaction, or by in-memory maps in the state worker and in tests. Lists are
- * sorted by ID, and the returned objects must not be modified.
+ * sorted by ID, and the returned objects must not be modified. A method takes at most one argument (idle-cache.ts).
  */
 import type { RaftIndex } from "../ids.ts";
 import type { Attachment } from "../objects/attachment.ts";

@@ -76,6 +76,10 @@ function lead(world: StoreAction[], planners: readonly Planner[] = PLANNERS) {
     leader,
     outputs,
     clock,
+    /** Advances the clock without running timers, as a slow planner does. */
+    spend: (ms: number) => {
+      nowMs += ms;
+    },
     /** Nodes that have stopped sending heartbeats. */
     dead,
     /** Simulates a blocked main thread, which reads no messages from nodes. */
@@ -308,6 +312,31 @@ describe("the leader loop", () => {
     world.pass(5_000);
     expect(world.rows.node("n1")?.status.state).toBe("ready");
     expect(world.rows.tasksByService("s1").map(({ id }) => id)).toEqual(["t1"]);
+  });
+
+  test("after a slow round, delays the next one for starting tasks, but not for a failure", () => {
+    let roundCount = 0;
+    const task = taskDraft("t1", "s1", { nodeId: "n1", status: taskStatus("assigned") });
+    const world = [...WORLD, create("service", serviceDraft("s1")), create("task", task)];
+    const cluster = lead(world, [
+      () => {
+        roundCount += 1;
+        cluster.spend(100);
+        return { actions: [], reasons: [] };
+      },
+    ]);
+    const report = (state: TaskStatus["state"]) =>
+      cluster.commit({ type: "task-status", id: "t1", nodeId: "n1", status: taskStatus(state) });
+    cluster.pass(100);
+    report("starting");
+    cluster.pass(800);
+    expect(roundCount).toBe(1);
+    cluster.pass(200);
+    expect(roundCount).toBe(2);
+    report("running");
+    report("failed");
+    cluster.pass(200);
+    expect(roundCount).toBe(3);
   });
 
   test("plans immediately when the wall clock jumps", () => {

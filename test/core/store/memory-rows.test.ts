@@ -30,6 +30,20 @@ describe("MemoryRows", () => {
     ]);
   });
 
+  test("shares equal task specs, but keeps the order of each spec's keys", () => {
+    const rows = createMemoryRows();
+    const specs = [
+      { ContainerSpec: { Image: "a" }, ForceUpdate: 1 },
+      { ContainerSpec: { Image: "a" }, ForceUpdate: 1 },
+      { ForceUpdate: 1, ContainerSpec: { Image: "a" } },
+    ];
+    const tasks = specs.map((spec, at) => create("task", taskDraft(`t${at}`, "s1", { spec })));
+    applyOrThrow(rows, create("service", serviceDraft("s1")), ...tasks);
+    const stored = rows.tasks().map((task) => task.spec);
+    expect(stored[0]).toBe(stored[1]!);
+    expect(JSON.stringify(stored)).toBe(JSON.stringify(specs));
+  });
+
   test("reindexes a task when it is assigned to a node", () => {
     const rows = createMemoryRows();
     applyOrThrow(
