@@ -28,7 +28,7 @@ import type { BootstrapRole } from "./bootstrap/decide.ts";
 import { deriveBootstrapKey } from "./bootstrap/message.ts";
 import { createLogger, type Logger } from "./host/logger.ts";
 import { createNode } from "./node/node.ts";
-import { spawnWorker } from "./spawn-workers.ts";
+import { spawnWorker, spawnWorkerAhead } from "./spawn-workers.ts";
 import { systemRandom } from "./host/random.ts";
 import { outliveAgent } from "./socket/held-socket.ts";
 import { guardHostSocket } from "./socket/take-host-socket.ts";
@@ -102,6 +102,7 @@ export async function runAgent(options: AgentOptions): Promise<void> {
   const innerSocketPath = join(dirname(options.socket), "inner.sock");
   const node = createNode({
     spawn: spawnWorker,
+    spawnAhead: spawnWorkerAhead,
     dataDir: options.dataDir,
     engineSocket: options.engine,
     apiSocket: options.socket,

@@ -6,9 +6,18 @@
 import { Worker } from "node:worker_threads";
 import type { WorkerName } from "./host/worker-client.ts";
 
+const startedAhead = new Map<WorkerName, Worker>();
+
 /** Starts a worker thread. Callers treat any exit that they did not request as a crash. */
 export function spawnWorker(name: WorkerName): Worker {
-  return new Worker(ENTRIES[name]);
+  const worker = startedAhead.get(name) ?? new Worker(ENTRIES[name]);
+  startedAhead.delete(name);
+  return worker;
+}
+
+/** Lets a thread load its modules now. It waits for its first message, and the next `spawnWorker` call returns it. */
+export function spawnWorkerAhead(name: WorkerName): void {
+  startedAhead.set(name, spawnWorker(name));
 }
 
 // Write each URL as a literal, so that anyone who renames a worker file can find the reference by searching.

@@ -186,10 +186,19 @@ async function start(life: Lifecycle, host: NodeHost): Promise<void> {
     log,
   });
   if (now.isStopping) return;
-  const waiting = { type: "locked", identity, local: await host.startLocal() } as const;
+  const isManager = tls !== undefined && life.deps.readCertificate(tls).role === "manager";
+  const [local] = await Promise.all([host.startLocal(), isManager && loadManagerCode(host)]);
+  const waiting = { type: "locked", identity, local } as const;
   now.state = waiting;
   if (tls) await resumeFrom(life, waiting, () => tls);
   else log.warn({ node: identity.nodeId }, LOCKED);
+}
+
+/** Loads the manager's code while the mesh thread waits for the kernel, so that the manager starts sooner after it. */
+async function loadManagerCode({ options }: NodeHost): Promise<void> {
+  options.spawnAhead?.("consensus");
+  options.spawnAhead?.("state");
+  await import("./manager-deps.ts");
 }
 
 /**

@@ -20,7 +20,7 @@ import type { Bootstrap } from "../../bootstrap/bootstrap.ts";
 import { createEngine } from "../../engine/client.ts";
 import type { Logger } from "../../host/logger.ts";
 import { ownCommand } from "../../host/own-command.ts";
-import type { SpawnWorker } from "../../host/worker-client.ts";
+import type { SpawnWorker, WorkerName } from "../../host/worker-client.ts";
 import { type ImageCleanupSchedule, scheduleImageCleanup } from "../../image-cleanup/schedule.ts";
 import { startVolumeReporter, type VolumeReporter } from "../../inventory/reporter.ts";
 import type { VolumeQueries } from "../../inventory/volume-queries.ts";
@@ -53,6 +53,8 @@ const REPORT_TIMEOUT_MS = 5_000;
 
 export type NodeOptions = {
   spawn: SpawnWorker;
+  /** Starts a thread that a later `spawn` call will ask for. */
+  spawnAhead?: (name: WorkerName) => void;
   dataDir: string;
   engineSocket: string;
   /** Path of the agent's Docker API socket. */
