@@ -22,7 +22,8 @@ import { ClusterError, type ErrorBody, fromErrorBody } from "../../core/errors.t
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
 import type { Outcome, Proposal } from "../../core/store/action.ts";
 import { decodeProposal, encodeProposal } from "../../core/store/proposal.ts";
-import { type Entry, packEntries } from "../../core/threads/packed-entries.ts";
+import type { Entry } from "../../core/store/sqlite-store.ts";
+import { packEntries } from "../../core/threads/packed-entries.ts";
 import type {
   ConsensusResponse,
   ConsensusInput,

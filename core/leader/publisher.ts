@@ -39,6 +39,7 @@ export type Publisher = {
   stop(): void;
 };
 
+/** Creates the publisher for a store whose file is up to date. */
 export function createPublisher({ store, time, toMain, toConsensus }: PublisherDeps): Publisher {
   let pending: AppliedBatch = { outcomes: [], changes: [] };
   let publishedIndex = store.appliedIndex;

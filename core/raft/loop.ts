@@ -2,7 +2,7 @@
  * The consensus thread's message loop. It turns messages from the other threads into inputs for host.ts, and decides
  * when an iteration runs. Storage, timers and ports are injected, so worker.ts and the cluster simulator share it.
  *
- * Waking a thread costs more than handling an entry, so three kinds of work are batched unless a request waits for them:
+ * Waking a thread costs more than handling an entry, so this work is batched unless a request waits for it:
  * 1. While earlier entries are being committed, new proposals wait and then share one fsync (group commit).
  * 2. A new commit index travels with the next append instead of in a message of its own.
  * 3. A follower passes committed entries to the state worker in batches.
@@ -10,7 +10,8 @@
 import { assert, unreachable } from "../assert.ts";
 import { type ErrorBody, fromErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
-import { type Entry, unpackEntries } from "../threads/packed-entries.ts";
+import type { Entry } from "../store/sqlite-store.ts";
+import { unpackEntries } from "../threads/packed-entries.ts";
 import type {
   ConsensusInput,
   ConsensusOutput,

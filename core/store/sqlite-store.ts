@@ -21,7 +21,6 @@ import type { RaftIndex } from "../ids.ts";
 import { unsupportedFormatError } from "../other-format.ts";
 import { type DiskFullOptions, retryWhileDiskFull } from "../sqlite-disk-full.ts";
 import { isSealedText } from "../sqlite-seal.ts";
-import type { Entry } from "../threads/packed-entries.ts";
 import type { Change, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";
 import { applyEntry } from "./apply.ts";
@@ -79,7 +78,7 @@ const SCHEMA = `
   CREATE INDEX IF NOT EXISTS task_node ON task (node_id, id);
 `;
 
-export type { Entry };
+export type Entry = { index: RaftIndex; term: number; data: Uint8Array };
 export type AppliedBatch = {
   /** The outcome of every proposal that could be decoded, in log order. */
   outcomes: { proposalId: string; outcome: Outcome }[];

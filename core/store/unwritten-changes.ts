@@ -19,6 +19,7 @@ export type UnwrittenChanges = {
 /** The last change of each object, by table and ID. */
 type Changes = Map<TableName, Map<string, Change>>;
 
+/** Creates an empty set of changes. Pass it every `applied` and `restored` message, in order. */
 export function createUnwrittenChanges(): UnwrittenChanges {
   const tables: Changes = new Map();
   let reportedIndex = 0;

@@ -3,12 +3,11 @@
  * several times as much. The format never leaves the process: per entry, the index and the term as doubles, the length
  * as a u32, and the data.
  */
-import type { RaftIndex } from "../ids.ts";
-
-export type Entry = { index: RaftIndex; term: number; data: Uint8Array };
+import type { Entry } from "../store/sqlite-store.ts";
 
 const HEAD_BYTES = 20;
 
+/** Copies the entries into a new buffer. */
 export function packEntries(entries: readonly Entry[]): Uint8Array<ArrayBuffer> {
   let size = 0;
   for (const { data } of entries) size += HEAD_BYTES + data.length;

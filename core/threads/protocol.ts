@@ -20,7 +20,7 @@ import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskState, TaskStatus } from "../objects/task.ts";
 import type { Change, Outcome } from "../store/action.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
-import type { Entry } from "./packed-entries.ts";
+import type { Entry } from "../store/sqlite-store.ts";
 
 export type Member = {
   nodeId: NodeId;

@@ -22,6 +22,7 @@ import { RAFT_SERVER_NAME } from "./tls.ts";
 
 const SEEN_REPORT_MS = 500;
 
+/** Creates the transport. It neither sends nor accepts anything until `configure` is called. */
 export function createRaftTransport({
   onFailure,
   onFrame,
