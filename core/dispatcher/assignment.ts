@@ -264,19 +264,16 @@ export type SharedUpdate = {
   isAckWanted?: true;
 };
 
-/**
- * Unnamed endpoints in columns (unnamed-endpoints.ts). Each column lists the values of all groups in order, as
- * compressed byte planes in base64.
- */
-export type UnnamedColumns = {
+/** Unnamed endpoints in columns (unnamed-endpoints.ts). Each column lists the values of all groups in order. */
+export type UnnamedColumns<Column = Uint32Array> = {
   groups: UnnamedGroup[];
   /** The gaps between first addresses. */
-  first: string[];
+  first: Column;
   /** For each further address, how much its gap differs from that of the first. */
-  others: string[];
+  others: Column;
   /** The peers' indexes. */
-  nodes: string[];
-  states: string[];
+  nodes: Column;
+  states: Column;
 };
 
 export type UnnamedGroup = {

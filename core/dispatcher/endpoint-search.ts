@@ -24,6 +24,7 @@ export type Searched = {
   service(id: ServiceId): ServiceEntry | undefined;
 };
 
+/** Makes the endpoint findable by its current names and addresses. */
 export function addToIndex(index: SearchIndex, endpoint: TaskEndpoint): void {
   const { id, serviceId } = endpoint.task;
   const terms = index.get(serviceId) ?? (new Map() as Terms);
@@ -35,6 +36,7 @@ export function addToIndex(index: SearchIndex, endpoint: TaskEndpoint): void {
   }
 }
 
+/** Undoes `addToIndex`. It must be passed the same version of the endpoint. */
 export function removeFromIndex(index: SearchIndex, endpoint: TaskEndpoint): void {
   const { id, serviceId } = endpoint.task;
   const terms = index.get(serviceId);

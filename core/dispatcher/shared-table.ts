@@ -42,6 +42,7 @@ export type TableChange = {
 };
 export type EndpointChange = { before: TaskEndpoint | undefined; after: TaskEndpoint | undefined };
 
+/** Computes the table from scratch. */
 export function createSharedTable(view: ClusterView): SharedTable {
   const table: SharedTable = {
     items: sharedItems(view),

@@ -11,7 +11,6 @@
  *    changes since that copy.
  * 4. No update both puts and removes a key.
  */
-import { createHash } from "node:crypto";
 import type { TaskId } from "../ids.ts";
 import type { ClusterView } from "../store/view.ts";
 import { type AssignmentItem, type SharedUpdate, unnamedId } from "./assignment.ts";
@@ -33,7 +32,6 @@ import { encodeUnnamed, type FirstAddress } from "./unnamed-endpoints.ts";
  */
 const CHANGED_PART_MAX = 0.25;
 const CACHED_STEPS_MAX = 100;
-const DIGEST_LENGTH = 16;
 const NONE_LARGE: LargeServices = new Map();
 
 export type TableFormat = "compact" | "named";
@@ -75,10 +73,14 @@ function largeIn({ format, table }: Pick<Feed, "format" | "table">): LargeServic
   return format === "compact" ? table.large : NONE_LARGE;
 }
 
+/** Hashes the IDs with 64-bit FNV-1a. They are random, so the hash need not resist chosen input. */
 function digestOf(large: LargeServices): string {
   if (large.size === 0) return "";
-  const ids = [...large.keys()].sort().join();
-  return `${createHash("sha256").update(ids).digest("hex").slice(0, DIGEST_LENGTH)}:`;
+  let hash = 0xcbf29ce484222325n;
+  for (const character of [...large.keys()].sort().join()) {
+    hash = BigInt.asUintN(64, (hash ^ BigInt(character.charCodeAt(0))) * 0x100000001b3n);
+  }
+  return `${hash.toString(16)}:`;
 }
 
 /** Returns the step for the table's latest change, or undefined if nothing changed in the feed's format. */

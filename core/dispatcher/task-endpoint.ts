@@ -55,6 +55,7 @@ export function endpointIdsOf(view: ClusterView, { table, id }: Pick<Change, "ta
   return table === "node" ? view.tasksByNode(id).map((task) => task.id) : [];
 }
 
+/** Returns the task's addresses, without its node-local networks, which have none. */
 export function overlayAddresses({ networks = [] }: Pick<Task, "networks">) {
   const addresses: EndpointEntry["addresses"] = [];
   for (const { networkId, address, address6 } of networks) {
@@ -64,6 +65,7 @@ export function overlayAddresses({ networks = [] }: Pick<Task, "networks">) {
   return addresses;
 }
 
+/** Returns the endpoint with its task ID and DNS names. */
 export function namedEntry({ task, state }: TaskEndpoint): EndpointEntry {
   const isWanted = state !== "out-of-slot";
   // A stopping task loses its DNS name `<service>-<slot>`. Otherwise, if its node is down, the name would resolve to

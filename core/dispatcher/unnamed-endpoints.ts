@@ -3,11 +3,10 @@
  *
  * Endpoints are grouped by service and networks, and sorted by their first address. Each field is stored in a column of
  * its own, as the difference from the previous endpoint. Addresses are allocated consecutively, so most differences are
- * small or equal, and each column is compressed separately. The node column dominates, with about 1.3 bytes per task.
+ * small or equal, and compress to almost nothing (../leader/worker-update.ts). The node column dominates.
  *
  * An update can be expanded without the endpoints that the node already has. It needs only the peers' indexes.
  */
-import { zstdDecompressSync } from "node:zlib";
 import { assert } from "../assert.ts";
 import type { NetworkId, NodeId, ServiceId } from "../ids.ts";
 import { formatIpv4, parseIpv4 } from "../ipv4.ts";
@@ -35,10 +34,6 @@ export type UnnamedEndpoint = {
 export type FirstAddress = { networkId: NetworkId; address: string };
 /** The IDs of the peers by their index. Entries of removed peers may remain. */
 export type PeerIds = ReadonlyMap<number, NodeId>;
-
-/** The largest number of endpoints that an update may contain. It is ten times the largest supported cluster. */
-const ENDPOINTS_MAX = 1_500_000;
-const VALUE_BYTES = 4;
 
 type Row = { addresses: number[]; node: number; state: number };
 type GroupRows = { group: Omit<UnnamedGroup, "count">; rows: Row[] };
@@ -75,12 +70,21 @@ export function encodeUnnamed(
   }
   const columns = { first: [], others: [], nodes: [], states: [] } as Record<Column, number[]>;
   for (const { rows } of groups.values()) appendRows(columns, rows);
+  const list = [...groups.values()].map(({ group, rows }) => ({ ...group, count: rows.length }));
+  return mapColumns({ groups: list, ...columns }, (values) => Uint32Array.from(values));
+}
+
+/** Converts each column to another representation. */
+export function mapColumns<From, To>(
+  { groups, first, others, nodes, states }: UnnamedColumns<From>,
+  convert: (column: From) => To,
+): UnnamedColumns<To> {
   return {
-    groups: [...groups.values()].map(({ group, rows }) => ({ ...group, count: rows.length })),
-    first: packColumn(columns.first),
-    others: packColumn(columns.others),
-    nodes: packColumn(columns.nodes),
-    states: packColumn(columns.states),
+    groups,
+    first: convert(first),
+    others: convert(others),
+    nodes: convert(nodes),
+    states: convert(states),
   };
 }
 
@@ -216,37 +220,12 @@ function unzigzag(value: number): number {
   return (value >>> 1) ^ -(value & 1);
 }
 
-/**
- * Splits 32-bit values into planes, lowest bytes first, and compresses each plane. The planes have very different
- * statistics, and the higher ones are mostly zero. Trailing planes of zeros are omitted.
- */
-function packColumn(values: readonly number[]): string[] {
-  const bits = values.reduce((all, value) => all | value, 0);
-  const planes: string[] = [];
-  for (let shift = 0; shift === 0 || (shift < 8 * VALUE_BYTES && bits >>> shift); shift += 8) {
-    const plane = new Uint8Array(values.length);
-    for (let at = 0; at < values.length; at += 1) plane[at] = (values[at] ?? 0) >>> shift;
-    planes.push(Bun.zstdCompressSync(plane).toString("base64"));
-  }
-  return planes;
-}
-
 /** Returns a function that yields the column's values in order, and throws after the last. */
-function readColumn(packed: readonly string[]): () => number {
-  const planes = packed
-    .slice(0, VALUE_BYTES)
-    .map((text) =>
-      zstdDecompressSync(Buffer.from(text, "base64"), { maxOutputLength: ENDPOINTS_MAX }),
-    );
-  const length = planes[0]?.length ?? 0;
+function readColumn(values: Uint32Array): () => number {
   let position = 0;
   return () => {
-    if (position >= length) throw new Error("A column of unnamed endpoints is too short");
-    let value = 0;
-    for (let at = planes.length - 1; at >= 0; at -= 1) {
-      value = value * 256 + (planes[at]?.[position] ?? 0);
-    }
-    position += 1;
+    const value = values[position++];
+    if (value === undefined) throw new Error("A column of unnamed endpoints is too short");
     return value;
   };
 }

@@ -45,7 +45,7 @@ test("any endpoints and removals survive the encoding", () => {
         ...(state === "out-of-slot" ? { isOutOfSlot: true } : {}),
         isUnnamed: true,
       }));
-      expect<unknown>(new Map(update?.put.map(({ key, body }) => [key, body]))).toEqual(
+      expect(new Map<string, unknown>(update?.put.map(({ key, body }) => [key, body]))).toEqual(
         new Map(expected.map((body) => [`endpoint/${body.taskId}`, body])),
       );
       const keys = removed.map((first) => `endpoint/${unnamedId(first)}`);
@@ -75,8 +75,8 @@ test("an update with an unknown peer or a damaged column cannot be decoded", () 
     unpackUpdate(packUpdate({ ...updateOf([], []), unnamed: { ...unnamed, ...change } }), peers);
   expect(decode({})).toBeDefined();
   expect(decode({}, new Map())).toBeUndefined();
-  expect(decode({ first: ["AAAA"] })).toBeUndefined();
-  expect(decode({ states: unnamed.first })).toBeUndefined();
+  expect(decode({ first: new Uint32Array() })).toBeUndefined();
+  expect(decode({ states: Uint32Array.of(4) })).toBeUndefined();
   expect(
     decode({ groups: unnamed.groups.map((one) => ({ ...one, count: 1e12 })) }),
   ).toBeUndefined();

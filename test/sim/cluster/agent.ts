@@ -410,10 +410,10 @@ function startLocal({ host, process, context, crashes }: Agent): LocalComponents
   return {
     assign: (message, applied) => {
       const { type, put, removed, isAckWanted } = message;
-      context.assigned(host, message);
       if (type === "complete") host.meshTable.clear();
       for (const key of removed) host.meshTable.delete(key);
       for (const item of filterForMesh(put)) host.meshTable.set(item.key, item);
+      context.assigned(host, message);
       if (isAckWanted) setTimeout(applied, MESH_MS);
       const share = filterForReconciler(put, mustHaveJoined(host).nodeId);
       toReconciler(() =>

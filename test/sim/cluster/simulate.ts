@@ -25,6 +25,7 @@ import { createWorld, type World } from "../world.ts";
 import { actOnCanaries } from "./canary-users.ts";
 import { checkAcknowledged } from "./checkers/acknowledged.ts";
 import { runningContainers } from "./checkers/containers.ts";
+import { tableProblems } from "./checkers/assignments.ts";
 import { convergenceDifferences } from "./checkers/convergence.ts";
 import { checkLevel, levelDifferences } from "./checkers/levels.ts";
 import { exclusiveUse } from "./checkers/exclusive-use.ts";
@@ -400,6 +401,9 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
     },
     assigned: (host, message) => {
       trace(host.name, `is told ${message.type} ${message.generation}: ${message.put.length} put`);
+      for (const problem of tableProblems(host.meshTable)) {
+        report("assignments", `${host.name} ${problem}`);
+      }
     },
     trace: (host, what) => trace(host.name, what),
     isMoot: (host, { address, nodeId = "" }) => {

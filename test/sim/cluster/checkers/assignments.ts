@@ -1,6 +1,6 @@
 /**
  * Compares a node's assignments with the committed state: its own tasks, and all peers, networks, services and
- * endpoints. It applies only after the faults have ended.
+ * endpoints. That applies only after the faults have ended. `tableProblems` applies after every message.
  */
 import { unreachable } from "../../../../core/assert.ts";
 import type { AssignmentItem } from "../../../../core/dispatcher/assignment.ts";
@@ -9,6 +9,25 @@ import type { Task } from "../../../../core/objects/task.ts";
 import { COMPACT_UPDATES_LEVEL } from "../../../../core/store/levels.ts";
 import type { History } from "../history.ts";
 import { isDead, isPlaced } from "./task-rules.ts";
+
+/** Checks that a node's endpoints are unnamed exactly for large services, and that no two share an address. */
+export function tableProblems(items: ReadonlyMap<string, AssignmentItem>): string[] {
+  const problems: string[] = [];
+  const holders = new Map<string, string>();
+  for (const { key, kind, body } of items.values()) {
+    if (kind !== "endpoint") continue;
+    const service = items.get(`service/${body.serviceId}`);
+    if (service?.kind === "service" && "subset" in service.body !== (body.isUnnamed === true)) {
+      problems.push(`has ${key} in the wrong form`);
+    }
+    for (const { networkId, address } of body.addresses) {
+      const other = holders.get(`${networkId}/${address}`);
+      if (other) problems.push(`has ${key} and ${other} at ${address}`);
+      holders.set(`${networkId}/${address}`, key);
+    }
+  }
+  return problems;
+}
 
 type CheckedNode = { nodeId: string; level: number };
 
