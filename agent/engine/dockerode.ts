@@ -9,6 +9,7 @@ import { ClusterError } from "../../core/errors.ts";
 import { withTimeout } from "../../net/rpc/timeout.ts";
 import { apiPrefix } from "./api-version.ts";
 import { engineRejected, isEngineSlow } from "./errors.ts";
+import { fetchEngine } from "./transport.ts";
 
 const CALL_TIMEOUT_MS = 30_000;
 /** How long a request that changes the engine's state may continue after its caller has timed out. */
@@ -47,6 +48,32 @@ export function connectEngine(socketPath: string): Dockerode {
 }
 
 /**
+ * Sends a request inside a `call` or a `change`, and fails as dockerode does. It uses `fetch`, which needs much less
+ * CPU time, and is meant for the requests that every task start makes. Their number in flight must be limited, because
+ * the whole process shares fetch's 256 connections.
+ */
+export async function fetchJson<T>(
+  socketPath: string,
+  method: "GET" | "POST",
+  path: string,
+  body?: object,
+): Promise<T> {
+  const signal = callSignal.getStore();
+  const response = await fetchEngine(socketPath, (await apiPrefix(socketPath)) + path, {
+    method,
+    ...(signal ? { signal } : {}),
+    ...(body
+      ? { body: JSON.stringify(body), headers: { "content-type": "application/json" } }
+      : {}),
+  });
+  const text = await response.text();
+  if (response.ok) return (text === "" ? undefined : JSON.parse(text)) as T;
+  const isJson = response.headers.get("content-type")?.startsWith("application/json") === true;
+  const json: unknown = isJson && text !== "" ? JSON.parse(text) : undefined;
+  throw Object.assign(new Error(text.trim()), { statusCode: response.status, json });
+}
+
+/**
  * Runs `make` with the DOCKER_* environment variables removed, because docker-modem would prefer DOCKER_HOST to the
  * socket path that it is given.
  */
@@ -64,8 +91,8 @@ function withoutDockerVariables<T>(make: () => T): T {
  * Wraps dockerode options so that `body` is sent only as the request body. By default dockerode also copies it into the
  * URL, whose length is limited. The cast is needed because dockerode's types lack this form and some API fields.
  */
-export function asBody<T>(body: object, query: Record<string, string> = {}): T {
-  return { _query: query, _body: body } as T;
+export function asBody<T>(body: object): T {
+  return { _query: {}, _body: body } as T;
 }
 
 /** Runs dockerode calls so that `signal` closes their connections. */

@@ -1,5 +1,5 @@
 /**
- * The reconciler's interface to the Docker Engine, implemented with dockerode. Calls have timeouts, so a hung engine
+ * The reconciler's interface to the Docker Engine, mostly through dockerode. Calls have timeouts, so a hung engine
  * delays the reconciler but cannot block it forever. Error codes are described in ../engine/errors.ts.
  */
 import type Dockerode from "dockerode";
@@ -11,12 +11,14 @@ import {
   type Calls,
   connectEngine,
   createCalls,
+  fetchJson,
   pullError,
   withSignal,
 } from "../engine/dockerode.ts";
 import { unlessStatus } from "../engine/errors.ts";
 import { firewallProblem } from "../engine/firewall.ts";
 import { isInSwarm, isSwarmTask } from "../engine/swarm.ts";
+import { TASK_ID_LABEL } from "../host/engine-labels.ts";
 import type { ContainerBody, EndpointConfig, VolumeBody } from "./container-spec.ts";
 import { checkVolumeOwner } from "./volume-owner.ts";
 import { type EngineIsolation, engineIsolation } from "./file-mounts.ts";
@@ -74,6 +76,8 @@ export type ContainerExit = { exitCode: number; finishedAtMs: UnixMs };
 /** An engine event. An event without `containerId` concerns a network, a plugin or the engine itself. */
 export type EngineEvent = {
   containerId?: string;
+  /** The task that the container's label names, if the event includes the labels. */
+  taskId?: string;
   /** The exit code and time, if the event reports that the container exited. */
   end?: ContainerExit;
   /** True if the engine sent a signal to the container. */
@@ -153,6 +157,8 @@ export function createDocker(
 ): Docker {
   const engine = connectEngine(socketPath);
   const { call, change } = createCalls(timeouts);
+  const get = <T>(path: string) => fetchJson<T>(socketPath, "GET", path);
+  const post = <T>(path: string, body?: object) => fetchJson<T>(socketPath, "POST", path, body);
   return {
     info: async () => {
       const info: RawInfo = await call("info", () => engine.info());
@@ -170,16 +176,18 @@ export function createDocker(
       return list.map((item) => ({ id: item.Id, labels: item.Labels ?? {} }));
     },
     inspectContainer: (id) =>
-      unlessStatus([404], () => call("inspect container", () => engine.getContainer(id).inspect())),
+      unlessStatus([404], () =>
+        call("inspect container", () => get<ContainerDetails>(`/containers/${id}/json`)),
+      ),
     createContainer: async (name, body) => {
       const created = await change("create container", name, () =>
-        engine.createContainer(asBody<Dockerode.ContainerCreateOptions>(body, { name })),
+        post<{ Id: string }>(`/containers/create?name=${encodeURIComponent(name)}`, body),
       );
-      return created.id;
+      return created.Id;
     },
     startContainer: async (id) => {
       await unlessStatus([304], () =>
-        change("start container", id, () => engine.getContainer(id).start()),
+        change("start container", id, () => post(`/containers/${id}/start`)),
       );
     },
     stopContainer: async (id, graceSeconds) => {
@@ -201,7 +209,7 @@ export function createDocker(
     },
     hasImage: async (reference) => {
       const image = await unlessStatus([404], () =>
-        call("inspect image", () => engine.getImage(reference).inspect()),
+        call("inspect image", () => get<object>(`/images/${reference}/json`)),
       );
       return image !== undefined;
     },
@@ -217,8 +225,9 @@ export function createDocker(
       return volume.Options ?? {};
     },
     listNetworks: async (label) => {
+      const filters = encodeURIComponent(JSON.stringify({ label: [label] }));
       const list = await call("list networks", () =>
-        engine.listNetworks({ filters: { label: [label] } }),
+        get<Dockerode.NetworkInspectInfo[]>(`/networks?filters=${filters}`),
       );
       return list.map((item) => ({
         id: item.Id,
@@ -438,7 +447,7 @@ function parseEvent(line: string): EngineEvent | undefined {
     }
     // Connect and disconnect events name the container in an attribute. Other network events have no container.
     const attributes = event.Actor?.Attributes ?? {};
-    const { container, exitCode, type: driver } = attributes;
+    const { container, exitCode, type: driver, [TASK_ID_LABEL]: taskId } = attributes;
     const isOfSwarm =
       event.Type === "container"
         ? isSwarmTask(attributes)
@@ -450,6 +459,7 @@ function parseEvent(line: string): EngineEvent | undefined {
     if (event.Type === "plugin" || event.Type === "daemon") return { isOfEngine: true };
     return {
       ...(containerId ? { containerId } : {}),
+      ...(taskId ? { taskId } : {}),
       ...(hasEnded ? { end: { exitCode: Number(exitCode), finishedAtMs } } : {}),
       ...(isGone ? { isGone } : {}),
       ...(isOfSwarm ? { isOfSwarm } : {}),

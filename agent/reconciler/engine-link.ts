@@ -70,8 +70,8 @@ export function createEngineLink(options: {
   observer: Observer;
   nowMs(): UnixMs;
   output(output: ReconcilerOutput): void;
-  /** Called when a container, a network or the engine has changed. */
-  onEvent(): void;
+  /** Called when a container, a network or the engine has changed. `taskId` is a container's task, if known. */
+  onEvent(taskId?: string): void;
   /** Called when a container or a network of Docker Swarm has changed. */
   onSwarmEvent?(): void;
 }): EngineLink {
@@ -123,16 +123,18 @@ export function createEngineLink(options: {
   const open = async () => {
     // Subscribe to events before listing containers, so that no change is missed in between.
     const opened = await docker.watchEvents({
-      onEvent: ({ containerId, end, isGone, isOfEngine, isOfSwarm, isOfVolume, isSignal }) => {
+      onEvent: (event) => {
+        const { containerId, end, isGone, isOfEngine, isOfSwarm, isOfVolume, isSignal } = event;
         if (isOfSwarm) options.onSwarmEvent?.();
         if (isOfVolume) return output({ type: "volumes-changed" });
         if (containerId && isSignal) observer.noteSignal(containerId);
         if (containerId && end) observer.noteEnd(containerId, end);
         if (isGone) output({ type: "container-gone" });
+        const taskId = containerId && (observer.taskOf(containerId) ?? event.taskId);
         if (isOfEngine) isDescriptionDue = true;
-        else if (containerId) observer.markStale(containerId);
+        else if (containerId) observer.markStale(containerId, taskId);
         else observer.markNetworksStale();
-        onEvent();
+        onEvent(taskId);
       },
       onEnd: () => {
         events = undefined;
@@ -164,7 +166,7 @@ export function createEngineLink(options: {
       if (outage) disconnect();
       output({ type: "engine-outage", outage });
     },
-    onReachable: onEvent,
+    onReachable: () => onEvent(),
   });
   /** Returns a fresh node description from the engine, or the previous description if the engine fails or is slow. */
   const describeOr = async (previous: NodeDescription) => {

@@ -6,6 +6,7 @@
 import type { UnixMs } from "../../core/ids.ts";
 import { WAITING_FOR_SWARM } from "../../core/objects/swarm-conflict.ts";
 import { taskName } from "../../core/objects/task.ts";
+import { managedNetworkIds } from "./container-spec.ts";
 import type { EngineLink } from "./engine-link.ts";
 import type { ExecuteDeps } from "./execute.ts";
 import type { NetworkChanges } from "./network-changes.ts";
@@ -67,7 +68,7 @@ export function createEngineSnapshot(options: {
   let last: Observed = { containers: new Map(), networks: new Map() };
   let plugins: EnginePlugin[] = [];
 
-  const markAffectedStale = ({ step }: FinishedStep) => {
+  const markAffectedStale = ({ step, outcome }: FinishedStep) => {
     if ("containerId" in step) {
       observer.markStale(step.containerId, step.taskId);
       return;
@@ -75,9 +76,12 @@ export function createEngineSnapshot(options: {
     // A `prepare` operation may have created networks and the task's container, so mark them for inspection. If the
     // container's ID is not known yet, use its name.
     const task = set.now().tasks.get(step.taskId);
-    const containerRef = last.containers.get(step.taskId)?.id ?? (task && taskName(task));
+    const createdId = outcome.type === "done" ? outcome.containerId : undefined;
+    const containerRef =
+      createdId ?? last.containers.get(step.taskId)?.id ?? (task && taskName(task));
     if (containerRef) observer.markStale(containerRef, step.taskId);
-    observer.markNetworksStale();
+    if (!task || managedNetworkIds(task, set.now().networks).length > 0)
+      observer.markNetworksStale();
   };
   const observe = async (clusterId: string, ended: FinishedStep[]) => {
     const nowMs = io.nowMs();

@@ -14,6 +14,7 @@ import {
   type ContainerInput,
   type ContainerPlan,
   containerPlan,
+  managedNetworkIds,
   STOP_GRACE_SECONDS_DEFAULT,
   type VolumeBody,
 } from "./container-spec.ts";
@@ -35,9 +36,15 @@ export type DesiredNodeState = {
   configs: Map<string, Config>;
 };
 
+type StepResult = {
+  /** Describes a harmless difference between the task and its spec. */
+  warning?: string;
+  /** The container that a `prepare` step created or completed. */
+  containerId?: string;
+};
+
 export type StepOutcome =
-  /** The step succeeded. `warning` describes a harmless difference between the task and its spec. */
-  | { type: "done"; warning?: string }
+  | ({ type: "done" } & StepResult)
   /** The engine was unavailable, so the result is unknown. This never counts as a failure of the task. */
   | { type: "engine-away"; message: string }
   | { type: "failed"; message: string; isFatal: boolean }
@@ -78,8 +85,7 @@ export type ExecuteInput = {
 /** Executes a step and returns its outcome. Rejects only on a bug. */
 export async function executeStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepOutcome> {
   try {
-    const warning = await runStep(deps, input);
-    return { type: "done", ...(warning === undefined ? {} : { warning }) };
+    return { type: "done", ...(await runStep(deps, input)) };
   } catch (thrown) {
     const error = isSyscallError(thrown) ? new ClusterError("docker", thrown.message) : thrown;
     if (!(error instanceof ClusterError)) throw error;
@@ -127,8 +133,7 @@ function isContainerGone({ details, message }: ClusterError): boolean {
   return details["status"] === 404 && /no such container/i.test(message);
 }
 
-/** Runs the step and returns its warning, if any. */
-async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
+async function runStep(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResult | undefined> {
   const { step, plugin } = input;
   if (plugin) {
     await runPluginStep(deps, input, plugin);
@@ -194,7 +199,7 @@ async function runPluginStep(
   }
 }
 
-async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<string | undefined> {
+async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<StepResult> {
   const { docker, images, networks, files } = deps;
   const { step, desired, signal } = input;
   const { plan, task, clusterId } = planOf(deps, input);
@@ -203,7 +208,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<string |
     if (network) await networks.ensure(network, clusterId);
   }
   await untilAborted(images.ensure(task.spec.ContainerSpec, input.onFetch), signal);
-  if (signal.aborted) return undefined;
+  if (signal.aborted) return {};
   let warning: string | undefined;
   let containerId = input.container?.id;
   if (containerId === undefined) {
@@ -213,7 +218,7 @@ async function prepare(deps: ExecuteDeps, input: ExecuteInput): Promise<string |
   }
   const connected = input.container?.dockerNetworks ?? plan.legs.slice(0, 1).map(dockerNetworkOf);
   await connectNetworks(docker, plan, { containerId, connected });
-  return warning;
+  return { containerId, ...(warning === undefined ? {} : { warning }) };
 }
 
 /**
@@ -268,6 +273,9 @@ function planOf(deps: ExecuteDeps, input: ExecuteInput) {
       `cannot create a container for task ${step.taskId}: the task is no longer assigned to this node`,
     );
   }
+  const { sockets } = deps;
+  // Without an overlay network, the engine applies its DNS settings itself.
+  const needsEngineDns = managedNetworkIds(task, desired.networks).length > 0;
   const plan = containerPlan({
     task,
     settings,
@@ -277,9 +285,8 @@ function planOf(deps: ExecuteDeps, input: ExecuteInput) {
     configs: desired.configs,
     dockerNetworkName,
     filesDir: deps.files.dirOf(task.id),
-    ...(deps.sockets
-      ? { sockets: deps.sockets, engineDns: readEngineDns(deps.sockets.engine) }
-      : {}),
+    ...(sockets ? { sockets } : {}),
+    ...(sockets && needsEngineDns ? { engineDns: readEngineDns(sockets.engine) } : {}),
   });
   return { plan, task, clusterId: settings.clusterId };
 }

@@ -45,6 +45,8 @@ export type Observer = {
   observe(clusterId: string, busyTaskIds?: ReadonlySet<string>): Promise<Observation>;
   /** Marks a container, by ID or name, to be inspected by the next `observe` call. `taskId` is its task, if known. */
   markStale(container: string, taskId?: string): void;
+  /** Returns the task of a container that has been inspected. */
+  taskOf(containerId: string): string | undefined;
   /** Records an exit event, which preserves the exit code if the container is removed before it is inspected. */
   noteEnd(containerId: string, end: ContainerExit): void;
   noteSignal(containerId: string): void;
@@ -177,6 +179,7 @@ export function createObserver({ docker, isKnown, onLateAnswer }: ObserverDeps):
 
   return {
     markStale: (container, taskId) => void stale.set(container, taskId ?? stale.get(container)),
+    taskOf: (containerId) => cache.get(containerId)?.taskId,
     noteEnd: (containerId, end) => {
       if (cache.has(containerId)) exits.set(containerId, end);
     },

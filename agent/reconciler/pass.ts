@@ -121,11 +121,13 @@ export function createPass(deps: PassDeps): () => Promise<UnixMs | undefined> {
     processes.track(containers);
     records.allObserved();
     const offlineAtMs = offline.publishServing();
+    let hasBacklog = false;
     const heldUntilMs = plan.steps.map((step) => {
       const untilMs = step.type === "stop" ? offline.stopHeldUntilMs(step.taskId) : undefined;
-      if (untilMs === undefined && !isRecordStep(step)) begin(step);
+      if (untilMs === undefined && !isRecordStep(step) && !begin(step)) hasBacklog = true;
       return untilMs;
     });
+    records.setBacklog(hasBacklog);
     if (detectReboot && offlineMode.lostAtMs() !== undefined) offline.publishAwaited();
     const wakesAtMs = changeNetworks({ ...input, busyTaskIds: skippedTaskIds() }, clusterId);
     networks.notifyMesh(seen);

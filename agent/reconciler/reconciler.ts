@@ -130,7 +130,10 @@ export function startReconciler(deps: ReconcilerDeps): Reconciler {
     observer,
     nowMs,
     output,
-    onEvent: wake,
+    // A container is not inspected during a step, and the end of the step wakes the loop.
+    onEvent: (taskId) => {
+      if (taskId === undefined || !steps.isInProgress(taskId)) wake();
+    },
     onSwarmEvent: swarmWatch.markStale,
   });
   const steps = createStepRunner({ nowMs, onEnd: wake });

@@ -18,14 +18,16 @@ export type FinishedStep = { taskId: string; step: EngineStep; outcome: StepOutc
 export type StepRunner = {
   attempts: Map<string, Attempt>;
   busyTaskIds(): Set<string>;
+  /** Returns true until the task's step has finished. The task stays busy until its container is inspected. */
+  isInProgress(taskId: string): boolean;
   isRunning(type: EngineStep["type"]): boolean;
   /** Lets all containers stop at once, so that their grace periods do not add up during a host shutdown. */
   removeStopLimit(): void;
   /**
-   * Starts a step, unless too many steps of its kind are running. In that case it does nothing, and the reconciler
-   * plans the step again later.
+   * Starts a step, unless too many steps of its kind are running. In that case it returns false, and the
+   * reconciler plans the step again later.
    */
-  begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): void;
+  begin(step: EngineStep, run: (signal: AbortSignal) => Promise<StepOutcome>): boolean;
   /**
    * Returns the task operations (steps) that have finished since the last call. A task cannot start its next step until
    * `observed` has been called for it.
@@ -49,6 +51,7 @@ export type StepRunner = {
 export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): StepRunner {
   const attempts = new Map<string, Attempt>();
   const busy = new Map<string, { step: EngineStep; abort: AbortController }>();
+  const inProgress = new Set<string>();
   const limits = { ...STEPS_MAX };
   let ended: FinishedStep[] = [];
 
@@ -82,6 +85,7 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
   return {
     attempts,
     busyTaskIds: () => new Set(busy.keys()),
+    isInProgress: (taskId) => inProgress.has(taskId),
     isRunning: (type) => [...busy.values()].some(({ step }) => step.type === type),
     removeStopLimit: () => {
       limits.stop = Number.POSITIVE_INFINITY;
@@ -89,13 +93,16 @@ export function createStepRunner(options: { nowMs(): UnixMs; onEnd(): void }): S
     begin: (step, run) => {
       const { taskId } = step;
       const sameKind = [...busy.values()].filter((other) => other.step.type === step.type);
-      if (sameKind.length >= limits[step.type]) return;
+      if (sameKind.length >= limits[step.type]) return false;
       const abort = new AbortController();
       busy.set(taskId, { step, abort });
+      inProgress.add(taskId);
       run(abort.signal).then((outcome) => {
+        inProgress.delete(taskId);
         ended.push({ taskId, step, outcome });
         options.onEnd();
       }, crash);
+      return true;
     },
     takeEnded: () => {
       const taken = ended;

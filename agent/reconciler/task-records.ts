@@ -3,7 +3,7 @@
  * the managers in batches. Only a task's latest status is sent, because the managers do not need short-lived
  * intermediate states.
  */
-import type { TaskStatus } from "../../core/objects/task.ts";
+import { isTaskDead, type TaskStatus } from "../../core/objects/task.ts";
 import type { LocalStore } from "./local-store.ts";
 import type { ReconcilerOutput } from "./protocol.ts";
 import { reportedStatus } from "./local-restart.ts";
@@ -13,6 +13,12 @@ import type { TaskRecord } from "./task-step.ts";
  * The minimum time between two batches of status reports. The first status after a quiet period is sent immediately.
  */
 const STATUS_PERIOD_MS = 50;
+/**
+ * The period while steps wait for their turn at the engine. Each batch costs a Raft write, and on a manager that CPU
+ * time delays the waiting containers. A task that has stopped is still reported promptly, because it must lose its
+ * traffic.
+ */
+const BACKLOG_STATUS_PERIOD_MS = 500;
 const STATUS_BATCH_MAX = 500;
 
 export type TaskRecords = {
@@ -29,6 +35,8 @@ export type TaskRecords = {
   requestFullReport(): void;
   /** Signals that the status of every task is up to date, and sends all statuses if `requestFullReport` was called. */
   allObserved(): void;
+  /** Sets whether steps are waiting for their turn at the engine, which makes the batches larger. */
+  setBacklog(hasBacklog: boolean): void;
   clear(): void;
   stop(): void;
 };
@@ -40,8 +48,11 @@ export function createTaskRecords(
   const records = store.records();
   const pending = new Map<string, TaskStatus>();
   let timer: Timer | undefined;
+  let timerPeriodMs = 0;
   let sentAtMs = Number.NEGATIVE_INFINITY;
   let isFullReportRequested = false;
+  let hasBacklog = false;
+  let isStopPending = false;
 
   const send = (areAll = false) => {
     clearTimeout(timer);
@@ -49,6 +60,7 @@ export function createTaskRecords(
     sentAtMs = performance.now();
     const statuses = [...pending].map(([taskId, status]) => ({ taskId, status }));
     pending.clear();
+    isStopPending = false;
     while (statuses.length > 0 || areAll) {
       const batch = statuses.splice(0, STATUS_BATCH_MAX);
       const isLast = statuses.length === 0;
@@ -57,8 +69,12 @@ export function createTaskRecords(
     }
   };
   const sendSoon = () => {
-    if (timer !== undefined || pending.size === 0) return;
-    const dueMs = sentAtMs + STATUS_PERIOD_MS - performance.now();
+    if (pending.size === 0) return;
+    const periodMs = hasBacklog && !isStopPending ? BACKLOG_STATUS_PERIOD_MS : STATUS_PERIOD_MS;
+    if (timer !== undefined && periodMs === timerPeriodMs) return;
+    clearTimeout(timer);
+    timerPeriodMs = periodMs;
+    const dueMs = sentAtMs + periodMs - performance.now();
     timer = setTimeout(() => send(), Math.max(0, Math.ceil(dueMs)));
   };
   const put = (taskId: string, record: TaskRecord) => {
@@ -71,7 +87,9 @@ export function createTaskRecords(
     put,
     report: (taskId, record) => {
       put(taskId, record);
-      pending.set(taskId, reportedStatus(record));
+      const status = reportedStatus(record);
+      pending.set(taskId, status);
+      isStopPending ||= isTaskDead(status.state) || status.hasExited === true;
       sendSoon();
     },
     forget: (taskId) => {
@@ -87,6 +105,10 @@ export function createTaskRecords(
       isFullReportRequested = false;
       for (const [taskId, record] of records) pending.set(taskId, reportedStatus(record));
       send(true);
+    },
+    setBacklog: (next) => {
+      hasBacklog = next;
+      sendSoon();
     },
     clear: () => {
       records.clear();

@@ -82,7 +82,7 @@ const prepare: EngineStep = { type: "prepare", taskId: "t1" };
 describe("executeStep()", () => {
   test("prepare creates the networks and the container, and connects the other networks", async () => {
     const { run, calls } = setUp(aTask("t1", both));
-    expect(await run(prepare)).toEqual({ type: "done" });
+    expect(await run(prepare)).toEqual({ type: "done", containerId: "c1" });
     expect(calls).toEqual([
       "network neta",
       "network netb",
@@ -127,7 +127,10 @@ describe("executeStep()", () => {
   test.each([{}, { type: "nfs", device: ":/a", o: "password=hunter2" }])(
     "an existing volume causes no warning for the options %j",
     async (options) => {
-      expect(await setUp(withVolume(options)).run(prepare)).toEqual({ type: "done" });
+      expect(await setUp(withVolume(options)).run(prepare)).toEqual({
+        type: "done",
+        containerId: "c1",
+      });
     },
   );
 
