@@ -99,10 +99,11 @@ export async function makeFabric(lab: string, hostCount: number): Promise<void> 
     "route add ::/0 via fd78::1",
   ]);
   // The hosts use the router as their DNS server, and nothing listens there. If its ICMP errors were rate-limited,
-  // lookups would take 5 s to fail, for example in `docker pull` of a local-only image.
+  // lookups would take 5 s to fail, for example in `docker pull` of a local-only image. An empty mask lifts both the
+  // limit per host and the overall limit, whose default depends on the kernel's version.
   const routerSysctls = [
     "net.ipv4.ip_forward=1",
-    "net.ipv4.icmp_ratelimit=0",
+    "net.ipv4.icmp_ratemask=0",
     "net.ipv6.conf.all.forwarding=1",
   ];
   await run([...inNamespace(lab, "rtr"), "sysctl", "-qw", ...routerSysctls]);
