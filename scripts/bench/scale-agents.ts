@@ -15,6 +15,8 @@ import { createKeyAndCsr } from "../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { connectRpc, fetchRootCa } from "../../net/rpc/client.ts";
 import type { ManagerAddress } from "../../net/rpc/methods.ts";
+import { applyAssignments, emptyTable } from "../../net/endpoints/table.ts";
+import { type BalanceInput, balanceInputOf } from "./scale-balance.ts";
 
 /** With `isDirect`, hosts connect to the leader itself rather than through another manager. */
 export type AgentsStart = { addr: string; token: string; count: number; isDirect?: boolean };
@@ -29,6 +31,8 @@ export type AgentsReport = {
   ready: Record<string, number>;
   /** Counts the join and session failures by message, with IDs removed. */
   reasons: Record<string, number>;
+  /** Set once, in response to the message `{ balanceOf: serviceId }`. */
+  balance?: BalanceInput;
 };
 
 /** A manager rejects joins beyond its concurrency limit. */
@@ -50,6 +54,8 @@ const report: AgentsReport = {
 /** The service of each ready endpoint by its key, and the number of ready endpoints of each service. */
 type Sample = { serviceIds: Map<string, string>; counts: Map<string, number> };
 const samples: Sample[] = [];
+/** The first host's endpoint table, from which the evenness of load is computed. */
+const table = emptyTable();
 
 function countReason(reason: string): void {
   const kind = reason
@@ -138,6 +144,10 @@ function startHost(
     dataPathAddr: host.dataPathAddr,
     onAssignments: (message, applied) => {
       if (sample) keep(sample, message);
+      if (host.at === 0) {
+        const { type, put, removed } = message;
+        applyAssignments(table, { isComplete: type === "complete", put, removed });
+      }
       // A real host also acknowledges only on request.
       if (message.isAckWanted) applied();
       const statuses = tasksIn(message).flatMap((item) => statusOf(item, told));
@@ -231,8 +241,13 @@ async function main(start: AgentsStart): Promise<void> {
 if (import.meta.main) {
   // Exit when the parent process does, even if it was killed.
   process.on("disconnect", () => process.exit(0));
-  process.on("message", (message) => {
-    main(message as AgentsStart).catch((error: unknown) => {
+  process.on("message", (message: AgentsStart | { balanceOf: string }) => {
+    if ("balanceOf" in message) {
+      const balance = balanceInputOf(table, message.balanceOf);
+      process.send?.({ ...report, balance });
+      return;
+    }
+    main(message).catch((error: unknown) => {
       console.error(error);
       process.exit(1);
     });

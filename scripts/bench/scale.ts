@@ -15,8 +15,9 @@ import type { StoreAction } from "../../core/store/action.ts";
 import { waitAtMost, waitFor } from "../lab/command.ts";
 import { countOf, parseFlags } from "./flags.ts";
 import { processorMs, residentMiB, type ShoalCluster } from "./raft-cluster.ts";
-import { costRow, type Measure, repeat, type Report } from "./rows.ts";
+import { costRow, type Measure, note, repeat, type Report } from "./rows.ts";
 import type { AgentsReport, AgentsStart } from "./scale-agents.ts";
+import { type BalanceInput, loadDeviation } from "./scale-balance.ts";
 import { OWN_PARTS, partsOfCommit, type ScaleParts } from "./scale-parts.ts";
 import { inWorkDir } from "./workplace.ts";
 
@@ -32,8 +33,16 @@ const WRITE_RETRY_MS = 20;
 const STEP_TIMEOUT_S_MIN = 300;
 /** A rollout that is slower than this counts as stuck. */
 const TASKS_PER_SECOND_MIN = 100;
+/** Computing all subsets takes time in proportion to hosts × tasks. */
+const BALANCE_COST_MAX = 50_000_000;
 
-type Fleet = { report(): AgentsReport; start(start: AgentsStart): void; stop(): Promise<void> };
+type Fleet = {
+  report(): AgentsReport;
+  start(start: AgentsStart): void;
+  /** Returns one host's view of the service and the nodes. */
+  balanceOf(serviceId: string): Promise<BalanceInput>;
+  stop(): Promise<void>;
+};
 
 export async function measureScale(flags: readonly string[], report: Report): Promise<void> {
   const values = parseFlags(flags, {
@@ -156,6 +165,14 @@ async function measure(bench: Bench, report: Report): Promise<void> {
     const readyOf = (id: string) => fleet.report().ready[id] ?? 0;
     await until("all endpoints", () => sumOf(bigIds.map(readyOf)) === tasks);
   });
+  // Older commits may have no subsets.
+  if (bench.parts === OWN_PARTS) {
+    if (hosts * tasks > BALANCE_COST_MAX) note("The evenness of load is not computed at this size");
+    else {
+      const deviation = loadDeviation(await fleet.balanceOf(bigIds[0] ?? ""));
+      add("largest deviation of a task's load from even", "%", Math.round(deviation * 1_000) / 10);
+    }
+  }
   if (bench.isRolloutOnly) return;
 
   const small = { replicas: SMALL_SERVICE_TASKS, networkId: smallNetworkId };
@@ -285,6 +302,7 @@ function startFleet(script: string): Fleet {
     ready: {},
     reasons: {},
   };
+  let balance: BalanceInput | undefined;
   const child = Bun.spawn([process.execPath, script], {
     stdin: "ignore",
     stdout: "inherit",
@@ -292,11 +310,16 @@ function startFleet(script: string): Fleet {
     // The messages come only from scale-agents.ts.
     ipc: (message: AgentsReport) => {
       last = message;
+      balance ??= message.balance;
     },
   });
   return {
     report: () => last,
     start: (start) => child.send(start),
+    balanceOf: (serviceId) => {
+      child.send({ balanceOf: serviceId });
+      return waitFor("a host's endpoint table", () => balance, WAIT);
+    },
     stop: async () => {
       child.kill("SIGKILL");
       await child.exited;
