@@ -10,9 +10,10 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import type { RunCommand } from "../../net/mesh/backends/backend.ts";
 import { setThreadNice } from "../../net/dns/priority.ts";
-import { bridgeName } from "../../net/mesh/plan/names.ts";
+import { bridgeName, DNS_SERVER_PORT } from "../../net/mesh/plan/names.ts";
 import { formatIpv4, parseIpv4 } from "../../core/ipv4.ts";
 import { networkDraft } from "../../test/core/store/objects.ts";
+import { waitAtMost } from "../lab/command.ts";
 import { countOf, countsOf, parseFlags } from "./flags.ts";
 import { type BenchRow, combine, costRow, inTurn, note, rateRow, type Report } from "./rows.ts";
 import { inNamespace, inWorkDir, type OnEnd } from "./workplace.ts";
@@ -150,7 +151,7 @@ async function load(question: Question, pacePerS?: number): Promise<Load> {
   const times: number[] = [];
   const socket = await Bun.udpSocket({
     hostname: ASKER,
-    connect: { hostname: GATEWAY, port: 53 },
+    connect: { hostname: GATEWAY, port: DNS_SERVER_PORT },
     socket: {
       data: (_socket, answer) => {
         const id = answer.readUInt16BE(0);
@@ -214,6 +215,7 @@ async function startOurs(dir: string, mode: Mode): Promise<Server> {
   const { value } = await reader.read();
   if (!new TextDecoder().decode(value).startsWith("serves"))
     throw new Error("The DNS thread failed to start");
+  await untilAnswering("shoal");
   return {
     stop: async () => {
       await child.stdin.end();
@@ -236,6 +238,7 @@ async function startPeer(dir: string, onEnd: OnEnd): Promise<Server> {
       "--local=//",
       "--local=/in-addr.arpa/",
       `--listen-address=${GATEWAY}`,
+      `--port=${DNS_SERVER_PORT}`,
       "--bind-interfaces",
       "--user=root",
       "--pid-file=",
@@ -250,20 +253,20 @@ async function startPeer(dir: string, onEnd: OnEnd): Promise<Server> {
     return "";
   };
   onEnd(stop);
-  const deadlineMs = performance.now() + SERVER_TIMEOUT_MS;
-  const question: Question = { type: "A", name: () => "service1" };
-  for (;;) {
-    if (await isAnswered(question)) break;
-    if (performance.now() > deadlineMs) throw new Error("dnsmasq does not answer");
-  }
+  await untilAnswering("dnsmasq");
   return { stop };
+}
+
+async function untilAnswering(server: string): Promise<void> {
+  const question: Question = { type: "A", name: () => "service1" };
+  await waitAtMost(SERVER_TIMEOUT_MS, `an answer from ${server}`, () => isAnswered(question));
 }
 
 async function isAnswered(question: Question): Promise<boolean> {
   const { promise, resolve } = Promise.withResolvers<true>();
   const socket = await Bun.udpSocket({
     hostname: ASKER,
-    connect: { hostname: GATEWAY, port: 53 },
+    connect: { hostname: GATEWAY, port: DNS_SERVER_PORT },
     socket: { data: () => resolve(true), error: () => undefined },
   });
   socket.send(encodeQuestion(1, question));
