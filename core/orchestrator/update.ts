@@ -24,7 +24,7 @@
  * Source: SwarmKit manager/orchestrator/update/updater.go (states, messages, defaults).
  */
 import { STATUS_TEXTS } from "../frozen.ts";
-import type { UnixMs } from "../ids.ts";
+import type { NodeId, UnixMs } from "../ids.ts";
 import { engineOutageOf } from "../objects/engine-outage.ts";
 import type { NodeObject } from "../objects/node.ts";
 import { NS_PER_MS } from "../objects/object-meta.ts";
@@ -592,7 +592,9 @@ function planDeadline(round: Round): boolean {
   const wait = availabilityWait(round);
   const isStalled = first !== undefined || (wait !== undefined && busy.size === 0);
   if (!isStalled || deadlineMs === Number.POSITIVE_INFINITY) return false;
-  if (stuck.some((task) => isNodeUnknown(view, task))) return false;
+  // Unscheduled tasks all wait for the same nodes, so these are checked only once.
+  const nodeIds = new Set(stuck.map((task) => task.nodeId));
+  if ([...nodeIds].some((nodeId) => isNodeUnknown(view, nodeId))) return false;
   const endMs = waitDeadline(draft, progressAtMs, deadlineMs);
   if (draft.nowMs < endMs) {
     wakeAt(draft, endMs);
@@ -618,13 +620,14 @@ function movedAtMs(view: ClusterView, task: Task): UnixMs {
 }
 
 /**
- * Reports whether the task is waiting for a node in the state `unknown` or `disconnected`. Such a node soon becomes
- * either ready or down. A node whose Docker Engine is down does not count, because that outage can last indefinitely.
+ * Reports whether a task's node, or any node for an unscheduled task, is in the state `unknown` or `disconnected`. Such
+ * a node soon becomes either ready or down. A node whose Docker Engine is down does not count, because that outage can
+ * last indefinitely.
  */
-function isNodeUnknown(view: ClusterView, task: Task): boolean {
+function isNodeUnknown(view: ClusterView, nodeId: NodeId | undefined): boolean {
   const isUnknown = (node: NodeObject) => node.status.state === "unknown" && !engineOutageOf(node);
-  if (task.nodeId === undefined) return view.nodes().some(isUnknown);
-  const node = view.node(task.nodeId);
+  if (nodeId === undefined) return view.nodes().some(isUnknown);
+  const node = view.node(nodeId);
   return node !== undefined && (isUnknown(node) || node.status.state === "disconnected");
 }
 

@@ -19,11 +19,15 @@ import { memoryStore, startRollout } from "../../fixtures/rollout.ts";
 
 const WISH = { networks: ["big"], ports: [{ TargetPort: 80 }], update: { Parallelism: 0 } };
 
-/** Starts a rollout on a store that counts how often a node is read. */
+/** Starts a rollout on a store that counts how often a node, or the list of all nodes, is read. */
 function countedRollout(nodeCount: number) {
   const rows = createMemoryRows();
-  const reads = { nodes: 0 };
-  const { node } = rows;
+  const reads = { nodes: 0, nodeLists: 0 };
+  const { node, nodes } = rows;
+  rows.nodes = () => {
+    reads.nodeLists += 1;
+    return nodes();
+  };
   rows.node = (id) => {
     reads.nodes += 1;
     return node(id);
@@ -77,6 +81,7 @@ describe("a large rollout", () => {
       write([{ type: "remove", table: "service", id }]);
       settle();
       expect(view.tasks()).toEqual([]);
+      expect(reads.nodeLists / counts.rounds).toBeLessThan(10);
       return { writes: counts.taskWrites / replicas, reads: reads.nodes / replicas };
     };
     const [small, large] = [workPerTask(100), workPerTask(400)];
