@@ -77,8 +77,9 @@ export function slotKeyOf(task: Pick<Task, "slot" | "nodeId">): string {
 
 /** Groups a service's tasks into slots, sorted by slot number and then by node ID. */
 export function slotsOf(tasks: readonly Task[]): Slot[] {
-  // Numbered slots are kept in a sparse array, which needs no sorting.
-  const numbered = new Array<Slot>(tasks.length + 1);
+  // Numbered slots are kept in a sparse array, which needs no sorting. Setting its length keeps it a flat array.
+  const numbered: Slot[] = [];
+  numbered.length = tasks.length + 1;
   const byNode = new Map<string, Slot>();
   for (const task of tasks) {
     let slot = task.slot > 0 ? numbered[task.slot] : byNode.get(slotKeyOf(task));

@@ -62,9 +62,7 @@ export function createMemoryRows(): MemoryRows {
   let standbysByService = new Map<string, SortedObjects<Task>>();
   let tasksByNode = new Map<string, SortedObjects<Task>>();
   let unassigned = new SortedObjects<Task>();
-  let exclusive = new Map<string, ObjectKey>();
-  let shared = new Map<string, Set<ObjectKey>>();
-  let references = new Map<ObjectKey, Set<ObjectKey>>();
+  let claims = createClaimIndex();
   const shareValues = createTaskSharing();
 
   const table = <T extends TableName>(name: T): Table<T> => tables[name];
@@ -72,44 +70,17 @@ export function createMemoryRows(): MemoryRows {
     name: T,
     text: string,
   ) => {
-    const holder = exclusive.get(nameClaim(name, text));
+    const holder = claims.exclusive.get(nameClaim(name, text));
     if (holder === undefined) return undefined;
     const object = table(name).get(holder.slice(name.length + 1));
     return object?.spec.Name === text ? object : undefined;
   };
 
-  const unindex = (key: ObjectKey, before: { claims: Claims; targets: ObjectKey[] }) => {
-    for (const claim of before.claims.exclusive) {
-      if (exclusive.get(claim) === key) exclusive.delete(claim);
-    }
-    for (const claim of before.claims.shared) dropFrom(shared, claim, key);
-    for (const target of before.targets) dropFrom(references, target, key);
-  };
-
-  const indexClaims = <T extends TableName>(name: T, object: Tables[T], before?: Tables[T]) => {
-    // Compute everything that can throw on a malformed object first, so that a failure leaves the store unchanged.
-    const key = `${name}/${object.id}`;
-    const claims = claimsOf(name, object);
-    const targets = referencesOf(name, object);
-    if (before) {
-      unindex(key, { claims: claimsOf(name, before), targets: referencesOf(name, before) });
-    }
-    for (const claim of claims.exclusive) {
-      const holder = exclusive.get(claim);
-      assert(
-        holder === undefined || holder === key,
-        `Cannot store ${key}: the unique value ${claim} already belongs to ${holder}`,
-      );
-      exclusive.set(claim, key);
-    }
-    for (const claim of claims.shared) addTo(shared, claim, key);
-    for (const target of targets) addTo(references, target, key);
-  };
   const put = <T extends TableName>(name: T, object: Tables[T]) => {
     const before = table(name).get(object.id);
     // `name` determines the object's type, but TypeScript cannot narrow through a generic parameter.
     if (name === "task") shareValues(object as Task, before as Task | undefined);
-    if (!hasSameClaims(name, object, before)) indexClaims(name, object, before);
+    if (!hasSameClaims(name, object, before)) claims.index(name, object, before);
     table(name).set(object);
     if (name === "task") indexTask(object as Task, before as Task | undefined);
   };
@@ -160,7 +131,7 @@ export function createMemoryRows(): MemoryRows {
     volume: (id) => table("volume").get(id),
     volumes: () => table("volume").list(),
     volumesByName: (name) =>
-      [...(shared.get(volumeNameClaim(name)) ?? [])]
+      [...(claims.shared.get(volumeNameClaim(name)) ?? [])]
         .sort()
         .flatMap((key) => table("volume").get(key.slice("volume/".length)) ?? []),
     volumesByNode: (id) => withPrefix(table("volume").list(), id),
@@ -180,7 +151,7 @@ export function createMemoryRows(): MemoryRows {
     delete: (name, id) => {
       const before = table(name).get(id);
       assert(before, `Cannot delete ${name}/${id}: the object does not exist`);
-      unindex(`${name}/${id}`, {
+      claims.unindex(`${name}/${id}`, {
         claims: claimsOf(name, before),
         targets: referencesOf(name, before),
       });
@@ -193,12 +164,12 @@ export function createMemoryRows(): MemoryRows {
         if (isUnassigned(task)) unassigned.delete(id);
       }
     },
-    exclusiveHolder: (claim) => exclusive.get(claim),
+    exclusiveHolder: (claim) => claims.exclusive.get(claim),
     // Sort the results, because a Set's insertion order differs between a replica that replayed the log and one
     // restored from a snapshot.
     sharedHolders: (claim) =>
-      shared.has(claim) ? [...(shared.get(claim) ?? [])].sort() : EMPTY_LIST,
-    referrers: (target) => [...(references.get(target) ?? [])].sort(),
+      claims.shared.has(claim) ? [...(claims.shared.get(claim) ?? [])].sort() : EMPTY_LIST,
+    referrers: (target) => [...(claims.references.get(target) ?? [])].sort(),
     setIndex: (next) => {
       assert(
         next >= index,
@@ -212,13 +183,47 @@ export function createMemoryRows(): MemoryRows {
       standbysByService = new Map();
       tasksByNode = new Map();
       unassigned = new SortedObjects();
-      exclusive = new Map();
-      shared = new Map();
-      references = new Map();
+      claims = createClaimIndex();
       for (const row of rows) put(row.table, row.object);
       index = nextIndex;
     },
   };
+}
+
+/** Creates the indexes of claimed values and of references (claims.ts). */
+function createClaimIndex() {
+  const exclusive = new Map<string, ObjectKey>();
+  const shared = new Map<string, Set<ObjectKey>>();
+  const references = new Map<ObjectKey, Set<ObjectKey>>();
+
+  const unindex = (key: ObjectKey, before: { claims: Claims; targets: ObjectKey[] }) => {
+    for (const claim of before.claims.exclusive) {
+      if (exclusive.get(claim) === key) exclusive.delete(claim);
+    }
+    for (const claim of before.claims.shared) dropFrom(shared, claim, key);
+    for (const target of before.targets) dropFrom(references, target, key);
+  };
+
+  const index = <T extends TableName>(name: T, object: Tables[T], before?: Tables[T]) => {
+    // Compute everything that can throw on a malformed object first, so that a failure leaves the store unchanged.
+    const key = `${name}/${object.id}`;
+    const claims = claimsOf(name, object);
+    const targets = referencesOf(name, object);
+    if (before) {
+      unindex(key, { claims: claimsOf(name, before), targets: referencesOf(name, before) });
+    }
+    for (const claim of claims.exclusive) {
+      const holder = exclusive.get(claim);
+      assert(
+        holder === undefined || holder === key,
+        `Cannot store ${key}: the unique value ${claim} already belongs to ${holder}`,
+      );
+      exclusive.set(claim, key);
+    }
+    for (const claim of claims.shared) addTo(shared, claim, key);
+    for (const target of targets) addTo(references, target, key);
+  };
+  return { exclusive, shared, references, index, unindex };
 }
 
 type Table<T extends TableName> = SortedObjects<Tables[T]>;

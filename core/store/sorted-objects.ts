@@ -8,7 +8,7 @@ import { assert } from "../assert.ts";
 
 export class SortedObjects<O extends { id: string }> {
   readonly #byId = new Map<string, O>();
-  /** The list that was read last, and the IDs written since. It is dropped when sorting anew would be as cheap. */
+  /** The list that was read last, and the IDs written since. It is dropped when a full sort would be as cheap. */
   #last: { list: readonly O[]; written: string[] } | undefined;
 
   get size(): number {

@@ -40,7 +40,7 @@ describe("MemoryRows", () => {
     const tasks = specs.map((spec, at) => create("task", taskDraft(`t${at}`, "s1", { spec })));
     applyOrThrow(rows, create("service", serviceDraft("s1")), ...tasks);
     const stored = rows.tasks().map((task) => task.spec);
-    expect(stored[0]).toBe(stored[1]!);
+    expect(stored[0]).toBe(stored[1]);
     expect(JSON.stringify(stored)).toBe(JSON.stringify(specs));
   });
 
