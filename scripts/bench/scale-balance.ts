@@ -1,6 +1,6 @@
 /** Computes how evenly the nodes' load balancers spread traffic over the tasks of a service. */
 import type { Peer } from "../../core/dispatcher/assignment.ts";
-import { rankOf, subsetOf } from "../../net/endpoints/subset.ts";
+import { rankOf, ringOf, subsetOf } from "../../net/endpoints/subset.ts";
 import type { MeshTable } from "../../net/endpoints/table.ts";
 
 /** The inputs from which every node selects its subset of a service's tasks. */
@@ -21,13 +21,13 @@ export function balanceInputOf(table: MeshTable, serviceId: string): BalanceInpu
   };
 }
 
-/** Returns the largest deviation of a task's load from the mean, as a fraction, if all live nodes send equal traffic. */
+/** Returns the largest relative deviation of a task's load from the mean, if all live nodes send equal traffic. */
 export function loadDeviation({ peers, addresses, subset }: BalanceInput): number {
   const senders = peers.filter(({ isDown }) => !isDown);
+  const ring = ringOf(addresses);
   const loads = new Map(addresses.map((address) => [address, 0]));
   for (const sender of senders) {
-    const targets =
-      subset === undefined ? addresses : subsetOf(addresses, subset, rankOf(sender, peers));
+    const targets = subset === undefined ? ring : subsetOf(ring, subset, rankOf(sender, peers));
     for (const target of targets) loads.set(target, (loads.get(target) ?? 0) + 1 / targets.length);
   }
   const mean = senders.length / addresses.length;

@@ -15,7 +15,7 @@ import type { StoreAction } from "../../core/store/action.ts";
 import { waitAtMost, waitFor } from "../lab/command.ts";
 import { countOf, parseFlags } from "./flags.ts";
 import { processorMs, residentMiB, type ShoalCluster } from "./raft-cluster.ts";
-import { costRow, type Measure, note, repeat, type Report } from "./rows.ts";
+import { costRow, type Measure, repeat, type Report } from "./rows.ts";
 import type { AgentsReport, AgentsStart } from "./scale-agents.ts";
 import { type BalanceInput, loadDeviation } from "./scale-balance.ts";
 import { OWN_PARTS, partsOfCommit, type ScaleParts } from "./scale-parts.ts";
@@ -33,8 +33,6 @@ const WRITE_RETRY_MS = 20;
 const STEP_TIMEOUT_S_MIN = 300;
 /** A rollout that is slower than this counts as stuck. */
 const TASKS_PER_SECOND_MIN = 100;
-/** Computing all subsets takes time in proportion to hosts × tasks. */
-const BALANCE_COST_MAX = 50_000_000;
 
 type Fleet = {
   report(): AgentsReport;
@@ -167,11 +165,8 @@ async function measure(bench: Bench, report: Report): Promise<void> {
   });
   // Older commits may have no subsets.
   if (bench.parts === OWN_PARTS) {
-    if (hosts * tasks > BALANCE_COST_MAX) note("The evenness of load is not computed at this size");
-    else {
-      const deviation = loadDeviation(await fleet.balanceOf(bigIds[0] ?? ""));
-      add("largest deviation of a task's load from even", "%", Math.round(deviation * 1_000) / 10);
-    }
+    const deviation = loadDeviation(await fleet.balanceOf(bigIds[0] ?? ""));
+    add("largest deviation of a task's load from even", "%", Math.round(deviation * 1_000) / 10);
   }
   if (bench.isRolloutOnly) return;
 
