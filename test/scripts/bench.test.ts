@@ -22,16 +22,20 @@ async function bench(name: string, ...flags: string[]) {
   return (JSON.parse(shown) as { rows: BenchRow[] }).rows;
 }
 
-test("every benchmark rejects an unknown flag before it starts anything", async () => {
-  const listed = await tryRun([process.execPath, SCRIPT]);
-  const names = listed.stderr.trim().split("choose one of ")[1]?.split(", ") ?? [];
-  expect(names).toContain("scale");
-  for (const name of names) {
-    const { code, stderr } = await tryRun([process.execPath, SCRIPT, name, "--quik"]);
-    expect({ name, code }).toEqual({ name, code: 2 });
-    expect(stderr).toContain("This benchmark accepts --json, --quick, --rounds");
-  }
-});
+test(
+  "every benchmark rejects an unknown flag before it starts anything",
+  async () => {
+    const listed = await tryRun([process.execPath, SCRIPT]);
+    const names = listed.stderr.trim().split("choose one of ")[1]?.split(", ") ?? [];
+    expect(names).toContain("scale");
+    for (const name of names) {
+      const { code, stderr } = await tryRun([process.execPath, SCRIPT, name, "--quik"]);
+      expect({ name, code }).toEqual({ name, code: 2 });
+      expect(stderr).toContain("This benchmark accepts --json, --quick, --rounds");
+    }
+  },
+  LONG_HANG_MS,
+);
 
 const SHORT = ["--quick", "--rounds", "1", "--duration", "500", "--workers", "1,16"];
 
