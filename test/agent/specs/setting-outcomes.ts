@@ -226,7 +226,7 @@ export const SERVICE_OUTCOMES: Record<string, Outcome> = {
     Global: read("core/objects/service.ts"),
     "ReplicatedJob.MaxConcurrent": read("core/orchestrator/jobs.ts"),
     "ReplicatedJob.TotalCompletions": read("core/objects/service.ts"),
-    GlobalJob: read("core/orchestrator/jobs.ts"),
+    GlobalJob: read("core/objects/service.ts"),
   }),
   ...below("UpdateConfig", UPDATE_CONFIG),
   ...below("RollbackConfig", UPDATE_CONFIG),
