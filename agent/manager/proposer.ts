@@ -20,9 +20,8 @@
 import { assert } from "../../core/assert.ts";
 import { ClusterError, type ErrorBody, fromErrorBody } from "../../core/errors.ts";
 import type { NodeId, RaftIndex } from "../../core/ids.ts";
-import type { Outcome, Proposal } from "../../core/store/action.ts";
+import type { Entry, Outcome, Proposal } from "../../core/store/action.ts";
 import { decodeProposal, encodeProposal } from "../../core/store/proposal.ts";
-import type { Entry } from "../../core/store/sqlite-store.ts";
 import { packEntries } from "../../core/threads/packed-entries.ts";
 import type {
   ConsensusResponse,

@@ -11,7 +11,8 @@ import { ClusterError } from "../errors.ts";
 import type { Random } from "../random.ts";
 import { clusterLevel } from "../store/levels.ts";
 import type { Planner } from "../store/plan.ts";
-import type { Entry, StateStore } from "../store/sqlite-store.ts";
+import type { Entry } from "../store/action.ts";
+import type { StateStore } from "../store/sqlite-store.ts";
 import type {
   ConsensusToState,
   StateResponse,

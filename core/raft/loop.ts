@@ -10,7 +10,7 @@
 import { assert, unreachable } from "../assert.ts";
 import { type ErrorBody, fromErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex } from "../ids.ts";
-import type { Entry } from "../store/sqlite-store.ts";
+import type { Entry } from "../store/action.ts";
 import { unpackEntries } from "../threads/packed-entries.ts";
 import type {
   ConsensusInput,

@@ -119,6 +119,9 @@ export type Outcome =
       details?: Record<string, unknown>;
     };
 
+/** A committed log entry. Its data is an encoded proposal, or empty. */
+export type Entry = { index: RaftIndex; term: number; data: Uint8Array };
+
 /** Describes one applied change to an object. `object` is its new state, or its last state if it was removed. */
 export type Change = {
   [T in TableName]: {

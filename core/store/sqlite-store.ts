@@ -21,7 +21,7 @@ import type { RaftIndex } from "../ids.ts";
 import { unsupportedFormatError } from "../other-format.ts";
 import { type DiskFullOptions, retryWhileDiskFull } from "../sqlite-disk-full.ts";
 import { isSealedText } from "../sqlite-seal.ts";
-import type { Change, Outcome, TableName } from "./action.ts";
+import type { Change, Entry, Outcome, TableName } from "./action.ts";
 import { OWN_LEVEL } from "./levels.ts";
 import { applyEntry } from "./apply.ts";
 import { createMemoryRows, type MemoryRows, type Row, TABLE_NAMES } from "./memory-rows.ts";
@@ -78,7 +78,6 @@ const SCHEMA = `
   CREATE INDEX IF NOT EXISTS task_node ON task (node_id, id);
 `;
 
-export type Entry = { index: RaftIndex; term: number; data: Uint8Array };
 export type AppliedBatch = {
   /** The outcome of every proposal that could be decoded, in log order. */
   outcomes: { proposalId: string; outcome: Outcome }[];

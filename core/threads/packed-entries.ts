@@ -3,7 +3,7 @@
  * several times as much. The format never leaves the process: per entry, the index and the term as doubles, the length
  * as a u32, and the data.
  */
-import type { Entry } from "../store/sqlite-store.ts";
+import type { Entry } from "../store/action.ts";
 
 const HEAD_BYTES = 20;
 

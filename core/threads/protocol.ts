@@ -18,9 +18,8 @@ import type { ErrorBody } from "../errors.ts";
 import type { NodeId, RaftIndex, ServiceId, TaskId, UnixMs } from "../ids.ts";
 import type { NodeDescription, PresentedCertificate } from "../objects/node.ts";
 import type { TaskState, TaskStatus } from "../objects/task.ts";
-import type { Change, Outcome } from "../store/action.ts";
+import type { Change, Entry, Outcome } from "../store/action.ts";
 import type { ShutdownProgress } from "../objects/host-shutdown.ts";
-import type { Entry } from "../store/sqlite-store.ts";
 
 export type Member = {
   nodeId: NodeId;

@@ -10,10 +10,10 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { Entry } from "../../../core/store/action.ts";
 import { encodeProposal } from "../../../core/store/proposal.ts";
 import { seededRandom } from "../../../core/random.ts";
 import {
-  type Entry,
   openOrRebuildStateStore,
   openStateReader,
   openStateStore,

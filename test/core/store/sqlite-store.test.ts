@@ -5,14 +5,13 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import * as fc from "fast-check";
 import { encodeProposal } from "../../../core/store/proposal.ts";
-import type { Proposal } from "../../../core/store/action.ts";
+import type { Entry, Proposal } from "../../../core/store/action.ts";
 import { claimsOf, referencesOf } from "../../../core/store/claims.ts";
 import { type MemoryRows, TABLE_NAMES } from "../../../core/store/memory-rows.ts";
 import { createRowSealer } from "../../../core/sqlite-seal.ts";
 import { PLAINTEXT_ROWS, sealedRows } from "../../../core/store/sqlite-row-form.ts";
 import { bodiesOf } from "../../../core/store/sqlite-snapshot.ts";
 import {
-  type Entry,
   openOrRebuildStateStore,
   openStateReader,
   openStateStore,
