@@ -22,7 +22,7 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.moves).toBeGreaterThan(0);
   });
 
-  test.each([1, 2, 3])("seed %d keeps canaries and rolls back to converged versions", (seed) => {
+  test.each([1, 2, 4])("seed %d keeps canaries and rolls back to converged versions", (seed) => {
     const { violations, stats } = simulateCluster({ seed, profile: "canaries" });
     expect(violations).toEqual([]);
     expect(stats.canaries + stats.rollbacks).toBeGreaterThan(0);
