@@ -12,12 +12,12 @@ import { connect, createServer } from "node:net";
 import { join } from "node:path";
 import type { ProxyCertificate } from "../../../core/objects/ingress.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
+import { freePort } from "../../../scripts/lab/ports.ts";
 import {
   CA,
   certificateFor,
   createProxy,
   type Echo,
-  freePort,
   type Proxy,
   unpackHaproxy,
 } from "./harness.ts";

@@ -1,7 +1,7 @@
 /** Runs Debian's HAProxy on loopback with the container's start script, a real controller, and tasks that echo. */
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { type Agent, createServer, type IncomingHttpHeaders, request } from "node:http";
-import { type AddressInfo, createServer as createTcpServer, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { connect as connectTls } from "node:tls";
@@ -16,6 +16,7 @@ import { RUN_DIR, startScript } from "../../../net/proxy/layout.ts";
 import type { RoutedService } from "../../../net/proxy/model.ts";
 import { createRuntime } from "../../../net/proxy/runtime.ts";
 import { run, waitFor } from "../../../scripts/lab/command.ts";
+import { freePort } from "../../../scripts/lab/ports.ts";
 import { type ProxyRelease, proxyRootTar } from "../../../scripts/lab/proxy-image.ts";
 
 /** Unpacks HAProxy into a temporary directory, whose `bin/haproxy` runs it with its own libraries. */
@@ -29,14 +30,6 @@ export async function unpackHaproxy(release: ProxyRelease): Promise<string> {
   const script = `#!/bin/sh\nexec ${libraries}/ld-linux-*.so.? --argv0 "$0" --library-path ${libraries} ${root}/usr/sbin/haproxy "$@"\n`;
   writeFileSync(join(root, "bin/haproxy"), script, { mode: 0o755 });
   return root;
-}
-
-export async function freePort(): Promise<number> {
-  const server = createTcpServer();
-  await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
-  const { port } = server.address() as AddressInfo;
-  await new Promise((resolve) => server.close(resolve));
-  return port;
 }
 
 export const CA = await createRootCa({ name: "test-ca" });
@@ -133,8 +126,10 @@ export async function createProxy(haproxyRoot: string) {
       void proxy.spawn();
       await proxy.configure({});
       await waitFor("the proxy to serve", async () => {
-        if (child?.exitCode !== null) throw new Error(`HAProxy exited: ${proxy.output}`);
-        return (await proxy.controller.status()).isServing;
+        const { isServing, problem } = await proxy.controller.status();
+        if (isServing) return true;
+        const exit = child?.exitCode ?? child?.signalCode ?? "still running";
+        throw new Error(`Not serving: ${problem}. HAProxy (${exit}) printed: ${proxy.output}`);
       });
       await proxy.configure({});
     },

@@ -10,6 +10,7 @@ import type { TlsIdentity } from "../../../../net/pki/identity.ts";
 import { createRootCa } from "../../../../net/pki/issue.ts";
 import { connectRpc } from "../../../../net/rpc/client.ts";
 import { HANG_MS, waitFor } from "../../../../scripts/lab/command.ts";
+import { freePort } from "../../../../scripts/lab/ports.ts";
 import {
   failureOf,
   makeCluster,
@@ -58,13 +59,6 @@ function start(nodeId: string, port: number, identity = tls.get(nodeId)) {
   });
   started.push(neighbours);
   return { ...neighbours, heard };
-}
-
-async function freePort(): Promise<number> {
-  const server = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data: () => undefined } });
-  const { port } = server;
-  server.stop(true);
-  return port;
 }
 
 test("peers learn each other's serving tasks and detect an unresponsive peer", async () => {
