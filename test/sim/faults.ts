@@ -165,6 +165,8 @@ function drawMembershipChurn(random: Random): Partial<Faults> {
     partitionMsMax: whole(300, 2_500),
     pausesPerSecond: chance(0.7) ? 0 : random.next() * 0.4,
     dropRate: chance(0.6) ? 0 : random.next() * 0.1,
+    // Late responses must outlast a member's removal and its return, without delaying other messages.
+    ...(chance(0.5) && { isFifo: false, spikeRate: 0.1, spikeMs: whole(500, 3_000) }),
   };
 }
 

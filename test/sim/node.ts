@@ -6,6 +6,7 @@ import { createHost, type Host, hasWork, pushInput, runIteration } from "../../c
 import type { HostInput, HostDeps } from "../../core/raft/host.ts";
 import {
   needsCommitNotice,
+  type PersistBatch,
   type RaftResponse,
   type Rejection,
   type StoredRaft,
@@ -224,6 +225,18 @@ function crashPoint(node: SimNode, point: CrashPoint): void {
   if (node.crashAt === point) throw new SimulatedCrash(point);
 }
 
+/**
+ * A leader's new entries are on no disk before their batch is written, so the batch cannot commit them. The damage from
+ * such a commit would show only if a sole voter crashed at this very step, which few seeds arrange.
+ */
+function checkCommitIsStored(node: SimNode, batch: PersistBatch, events: NodeEvents): void {
+  const { commitIndex, term } = batch.hardState;
+  if (node.host?.raft.role !== "leader") return;
+  if (batch.entries.some((entry) => entry.term === term && entry.index <= commitIndex)) {
+    events.violation("stored-commit", `${node.id} commits ${commitIndex} before it is on any disk`);
+  }
+}
+
 function createPorts(node: SimNode, context: NodeContext): HostDeps {
   const { world, random, faults, events } = context;
   const { life } = node;
@@ -238,6 +251,7 @@ function createPorts(node: SimNode, context: NodeContext): HostDeps {
   return {
     storage: {
       persist: (batch) => {
+        checkCommitIsStored(node, batch, events);
         crashPoint(node, "before-persist");
         node.disk.persist(batch);
         node.turnMs += random.next() * faults.fsyncMsMax;

@@ -14,6 +14,7 @@ import { committedLog } from "./checkers/committed-log.ts";
 import { electionSafety } from "./checkers/election-safety.ts";
 import { linearizableReads } from "./checkers/linearizable-reads.ts";
 import { checkLogMatching } from "./checkers/log-matching.ts";
+import { matchIndexes } from "./checkers/match-index.ts";
 import { memberships } from "./checkers/memberships.ts";
 import { stateEquality } from "./checkers/state-equality.ts";
 import { createDisk } from "./disk.ts";
@@ -96,6 +97,7 @@ type Simulation = {
     elections: ReturnType<typeof electionSafety>;
     committed: ReturnType<typeof committedLog>;
     memberships: ReturnType<typeof memberships>;
+    matches: ReturnType<typeof matchIndexes>;
     states: ReturnType<typeof stateEquality>;
     acknowledged: ReturnType<typeof acknowledgedProposals>;
     reads: ReturnType<typeof linearizableReads>;
@@ -229,6 +231,7 @@ function build(options: SimulationOptions): Simulation {
       elections: electionSafety(report),
       committed,
       memberships: memberships(report, committed),
+      matches: matchIndexes(report, (id) => sim.nodes.find((node) => node.id === id)?.host?.raft),
       states: stateEquality(report),
       acknowledged: acknowledgedProposals(report),
       reads: linearizableReads(report),
@@ -276,6 +279,7 @@ function observe(sim: Simulation, node: SimNode): void {
   }
   node.seenCommit = sim.check.committed.observe(raft, node.seenCommit);
   sim.check.memberships.observe(raft);
+  sim.check.matches.observe(raft);
 }
 
 function startLogChecks(sim: Simulation): void {
