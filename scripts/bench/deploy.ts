@@ -7,11 +7,12 @@ import { join } from "node:path";
 import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";
-import { createLab, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
 import { startRegistry } from "../lab/registry.ts";
 import { importSampleBase, type SampleProject, writeSampleProject } from "../lab/sample-project.ts";
 import { startSshServer } from "../lab/ssh.ts";
 import { allowSwarm } from "../lab/stock-swarm.ts";
+import { createBenchLab } from "./checkout.ts";
 import { choicesOf, countOf, parseFlags } from "./flags.ts";
 import { residentMiB } from "./raft-cluster.ts";
 import { type BenchRow, combine, costRow, inTurn, type Report } from "./rows.ts";
@@ -62,7 +63,7 @@ export async function measureDeploy(flags: readonly string[], report: Report): P
 }
 
 async function startCluster(kind: "shoal" | "swarm", onEnd: OnEnd): Promise<Cluster> {
-  const lab = await createLab({ hosts: NODES + 1 });
+  const lab = await createBenchLab({ hosts: NODES + 1 });
   onEnd(() => lab.down());
   const [nodes, manager, client] = [lab.hosts.slice(0, NODES), lab.host(1), lab.host(NODES + 1)];
   if (kind === "swarm") await allowSwarm(lab);

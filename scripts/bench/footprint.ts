@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { buildCommit, commitObstacle } from "../build-commit.ts";
 import { run, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
-import { createLab, DEFAULT_BINARY } from "../lab/lab.ts";
+import { checkoutBinary, createBenchLab } from "./checkout.ts";
 import { countOf, parseFlags, UsageError } from "./flags.ts";
 import { median } from "./median.ts";
 import { processorMs, residentMiB } from "./raft-cluster.ts";
@@ -45,7 +45,7 @@ export async function measureFootprint(flags: readonly string[], report: Report)
     throw new UsageError(`Invalid --minutes "${values.minutes}": use a positive number`);
   const rounds = countOf("rounds", values.rounds, 1);
   const starts = values.quick ? 5 : 11;
-  const binaries = [DEFAULT_BINARY, ...(await otherBinaries(values))];
+  const binaries = [await checkoutBinary(), ...(await otherBinaries(values))];
   for (const path of binaries) if (!existsSync(path)) throw new UsageError(`Cannot find "${path}"`);
   await repeat({ rounds, report }, (report) =>
     withPairs(binaries, async (pairs) => {
@@ -83,7 +83,7 @@ function withPairs(
   measure: (pairs: Pair[]) => Promise<void>,
 ): Promise<void> {
   return inWorkDir(async (dir, onEnd) => {
-    const lab = await createLab({ hosts: 2 * binaries.length });
+    const lab = await createBenchLab({ hosts: 2 * binaries.length });
     onEnd(() => lab.down());
     const pairs: Pair[] = [];
     for (const [index, original] of binaries.entries()) {

@@ -1,7 +1,8 @@
 /** Measures the time from a host's power failure until the replacement of its task serves requests on another host. */
 import { waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
-import { createLab, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
+import { createBenchLab } from "./checkout.ts";
 import type { Orchestrator, StartOrchestrator } from "./orchestrators.ts";
 import { inWorkDir } from "./workplace.ts";
 
@@ -15,7 +16,7 @@ const FAILURE_WINDOW_MS = 10_000;
  */
 export function timeHostFailures(starts: readonly StartOrchestrator[]): Promise<number[]> {
   return inWorkDir(async (_dir, onEnd) => {
-    const lab = await createLab({ hosts: 2 * starts.length });
+    const lab = await createBenchLab({ hosts: 2 * starts.length });
     onEnd(() => lab.down());
     const clusters = await Promise.all(
       starts.map(async (start, index) => {

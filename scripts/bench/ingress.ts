@@ -7,9 +7,10 @@ import { join } from "node:path";
 import { createRootCa, issueApiCertificate } from "../../net/pki/issue.ts";
 import { buildCommit } from "../build-commit.ts";
 import { waitFor } from "../lab/command.ts";
-import { createLab, DEFAULT_BINARY, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
 import { loadProxyImage, PROXY_IMAGE } from "../lab/proxy-image.ts";
 import { setServiceLabels } from "../lab/service-labels.ts";
+import { checkoutBinary, createBenchLab } from "./checkout.ts";
 import { choicesOf, countOf, parseFlags } from "./flags.ts";
 import { makeCluster } from "./footprint.ts";
 import { HOST, type Proxy, startPeers } from "./ingress-peers.ts";
@@ -35,7 +36,7 @@ export async function measureIngress(flags: readonly string[], report: Report): 
   const rounds = countOf("rounds", values.rounds, values.quick ? 2 : 9);
   const cases = choicesOf("case", values.case, ["throughput", "changes", "memory"]);
   if (cases.includes("throughput") || cases.includes("changes")) {
-    const lab = await createLab({ hosts: 1, agents: true });
+    const lab = await createBenchLab({ hosts: 1, agents: true });
     try {
       await startIngress(lab);
       if (cases.includes("throughput")) await measureThroughput(lab, rounds, report);
@@ -153,10 +154,10 @@ async function measureChanges(lab: Lab): Promise<BenchRow[]> {
 
 /** Runs both clusters at once, and takes the median over time, because garbage collection moves the figure. */
 async function measureMemory(peerBinary: string, idleMs: number): Promise<BenchRow[]> {
-  const lab = await createLab({ hosts: 4 });
+  const lab = await createBenchLab({ hosts: 4 });
   try {
     // The way in which a file entered the page cache changes its resident share by several megabytes.
-    const copies = [DEFAULT_BINARY, peerBinary].map((binary, index) => {
+    const copies = [await checkoutBinary(), peerBinary].map((binary, index) => {
       const copy = join(lab.dir, `binary-${index}`);
       copyFileSync(binary, copy);
       return copy;

@@ -7,7 +7,8 @@
 import { join } from "node:path";
 import { bunMounts } from "../../test/lab/traffic/bun-container.ts";
 import { waitFor } from "../lab/command.ts";
-import { createLab, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
+import { createBenchLab } from "./checkout.ts";
 import { combine, costRow, inTurn, rateRow, type Report } from "./rows.ts";
 import type { TrafficLoad, TrafficResult } from "./traffic-client.ts";
 
@@ -28,7 +29,7 @@ type Way = {
 };
 
 export async function measureMeshTraffic(rounds: number, report: Report): Promise<void> {
-  const lab = await createLab({ hosts: 2, agents: true });
+  const lab = await createBenchLab({ hosts: 2, agents: true });
   try {
     const ways = await prepare(lab);
     await compare(ways, rounds, report);

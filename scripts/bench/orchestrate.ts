@@ -9,8 +9,9 @@ import { existsSync } from "node:fs";
 import { cpus } from "node:os";
 import { run, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
-import { createLab, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
 import { cpuSecondsOf } from "../lab/processes.ts";
+import { createBenchLab } from "./checkout.ts";
 import { choicesOf, countOf, parseFlags, UsageError } from "./flags.ts";
 import { timeHostFailures } from "./host-failure.ts";
 import { median } from "./median.ts";
@@ -86,7 +87,9 @@ export async function measureOrchestrate(flags: readonly string[], report: Repor
 
   if (operations.length + listings.length > 0) {
     await inWorkDir(async (_dir, onEnd) => {
-      const lab = await createLab({ hosts: systems.length + (peers.includes("engine") ? 1 : 0) });
+      const lab = await createBenchLab({
+        hosts: systems.length + (peers.includes("engine") ? 1 : 0),
+      });
       onEnd(() => lab.down());
       const format = "{{.ServerVersion}}, storage driver {{.Driver}}";
       note(`Docker Engine ${await lab.host(1).engine("info", "--format", format)}`);

@@ -6,8 +6,9 @@ import { readFileSync, statfsSync } from "node:fs";
 import { LONG_HANG_MS, waitFor } from "../lab/command.ts";
 import type { Host } from "../lab/host.ts";
 import { IMAGE } from "../lab/image.ts";
-import { createLab, type Lab } from "../lab/lab.ts";
+import type { Lab } from "../lab/lab.ts";
 import { startSshServer } from "../lab/ssh.ts";
+import { createBenchLab } from "./checkout.ts";
 import { choicesOf, countOf, parseFlags } from "./flags.ts";
 import { type BenchRow, combine, rateRow, type Report } from "./rows.ts";
 import { inWorkDir } from "./workplace.ts";
@@ -51,7 +52,7 @@ export async function measureVolume(flags: readonly string[], report: Report): P
   // Each case gets new agents, so that an earlier case cannot hide memory growth.
   for (const each of cases) {
     await inWorkDir(async (dir, onEnd) => {
-      const lab = await createLab({ hosts: 3, agents: true });
+      const lab = await createBenchLab({ hosts: 3, agents: true });
       onEnd(() => lab.down());
       const [source, target] = [lab.host(values["from-leader"] ? 1 : 2), lab.host(3)];
       await formCluster(lab);
