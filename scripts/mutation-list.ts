@@ -246,6 +246,7 @@ export const MUTATIONS: readonly Mutation[] = [
   {
     name: "a refused proposal is undone but for its last step",
     simulator: "cluster",
+    profile: "refusals",
     file: "core/store/apply.ts",
     find: "      for (const step of undo.reverse()) step();",
     replace: "      for (const step of undo.reverse().slice(1)) step();",

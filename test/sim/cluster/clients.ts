@@ -211,7 +211,9 @@ async function changeService(session: Session): Promise<void> {
     action.type === "update" && action.ifVersion !== undefined
       ? { key: `service/${action.id}`, version: action.ifVersion }
       : undefined;
-  await write(session, [action], condition);
+  const isRefused = faults.refusalRate > 0 && random.next() < faults.refusalRate;
+  const failing: StoreAction = { type: "remove", table: "service", id: "missing" };
+  await write(session, isRefused ? [action, failing] : [action], condition);
 }
 
 function drawServiceAction(session: Session, view: ClusterView, name: string): StoreAction {

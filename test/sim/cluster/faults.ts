@@ -86,6 +86,8 @@ export type ClusterFaults = {
   clientPauseMs: number;
   /** The probability that a service has the restart condition `none`. */
   restartNoneRate: number;
+  /** The probability that a change of a service shares its proposal with an action that must fail. */
+  refusalRate: number;
   /** The fraction of user operations that read or write the "note" config. */
   noteShare: number;
   /** The rate of moves and other actions on services with volumes. Only the `volumes` profile has them. */
@@ -128,6 +130,7 @@ const PROFILES = {
   reboots: drawReboots,
   volumes: drawVolumes,
   canaries: drawCanaries,
+  refusals: (): Partial<ClusterFaults> => ({ refusalRate: 0.5 }),
 };
 export type ProfileName = keyof typeof PROFILES;
 export const PROFILE_NAMES = Object.keys(PROFILES) as ProfileName[]; // These are the keys of PROFILES.
@@ -304,6 +307,7 @@ function drawIndependent(random: Random): ClusterFaults {
     clientCount: whole(1, 3),
     clientPauseMs: whole(200, 2_000),
     restartNoneRate: 0,
+    refusalRate: 0,
     noteShare: 0.1,
     membershipsPerSecond: sometimes(0.5, 0.3),
     availabilitiesPerSecond: sometimes(0.5, 0.2),
@@ -385,6 +389,7 @@ export const QUIET: ClusterFaults = {
   clientCount: 0,
   clientPauseMs: 1_000,
   restartNoneRate: 0,
+  refusalRate: 0,
   noteShare: 0,
   membershipsPerSecond: 0,
   availabilitiesPerSecond: 0,
