@@ -370,7 +370,7 @@ export const MUTATIONS: readonly Mutation[] = [
   {
     name: "a returning node counts before it has told of its tasks",
     simulator: "cluster",
-    profile: "silences",
+    profile: "returns",
     file: "core/dispatcher/sessions.ts",
     find: "      if (nowMs < presence.reportDeadlineMs && isReturning(view, node, presence.session)) continue;",
     replace: "",

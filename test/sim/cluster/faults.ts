@@ -130,6 +130,7 @@ const PROFILES = {
   reboots: drawReboots,
   volumes: drawVolumes,
   canaries: drawCanaries,
+  returns: drawReturns,
   refusals: (): Partial<ClusterFaults> => ({ refusalRate: 0.5 }),
 };
 export type ProfileName = keyof typeof PROFILES;
@@ -200,6 +201,18 @@ function drawVolumes(random: Random): Partial<ClusterFaults> {
     removalsPerSecond: 0,
     subnetSize: 24,
     safetyMs: 40_000 + random.next() * 40_000,
+  };
+}
+
+/** A profile of agents that crash and stay away long enough for their nodes to be down, while containers exit. */
+function drawReturns(random: Random): Partial<ClusterFaults> {
+  return {
+    ...drawSilences(random),
+    silencesPerSecond: 0,
+    crashesPerSecond: 0.1,
+    downMsMax: 25_000,
+    containerDeathsPerSecond: 0.5,
+    engineSlowRate: 0.5,
   };
 }
 

@@ -53,6 +53,8 @@ export type SimHost = {
   former: { nodeId: string; past: StoredRaft } | undefined;
   /** When the host was last cut off from all others (`silencesPerSecond` in faults.ts). */
   cutOffAtMs?: number;
+  /** When the agent last started, and the highest Raft index that any host had stored by then. */
+  lastStart?: { atMs: number; index: number };
 };
 
 /** One run of the agent, from its start to its exit. */

@@ -36,6 +36,9 @@ export function startHostAgent(host: SimHost, context: HostContext): void {
     clock: host.clock,
   };
   context.trace(host, `starts as ${host.identity.role} with level ${host.level}`);
+  const logs = context.hosts().map(({ raftDisk }) => raftDisk.read());
+  const index = Math.max(...logs.map(({ base, entries }) => base.index + entries.length));
+  host.lastStart = { atMs: context.time.world.nowMs, index };
   context.time.enter(process, () => {
     host.life = startAgent(host, process, context);
   });

@@ -344,7 +344,7 @@ function build(options: ClusterSimulationOptions, time: VirtualTime): Simulation
   const silence = silenceRules({
     report,
     ranUntilMs: containers.ranUntilMs,
-    cutOffAtMs: (nodeId) => hosts.find((host) => host.identity?.nodeId === nodeId)?.cutOffAtMs,
+    hostOf: (nodeId) => hosts.find((host) => host.identity?.nodeId === nodeId),
   });
   const slots = slotRules({
     report,

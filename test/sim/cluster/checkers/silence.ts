@@ -5,6 +5,7 @@
  *    updating, scaling or removing the service, moving its volume, and changing, rebooting or removing the node.
  * 2. While a node's agent is restarting after a shutdown notice, its tasks are not replaced, unless it is drained.
  * 3. More than half of the nodes are never marked down at once.
+ * 4. A node that was down does not become ready with a task that counts as running but ended while its agent was away.
  *
  * Managers act on slightly stale information, so for rule 1 the other task also counts if it was serving shortly
  * before.
@@ -18,6 +19,7 @@ import type { NodeObject } from "../../../../core/objects/node.ts";
 import type { Task } from "../../../../core/objects/task.ts";
 import type { Report } from "../../checkers/report.ts";
 import type { History, Step } from "../history.ts";
+import type { SimHost } from "../host.ts";
 
 /** The longest delay between planning and applying, for a commit that waits for a partition to heal. */
 const LATE_MS_MAX = 20_000;
@@ -27,15 +29,16 @@ const ORDER_MS_MAX = 60_000;
 const FOUND_MS_MAX = 6_500;
 /** A node that is marked down sooner than this after being cut off was already unreachable. */
 const FOUND_MS_MIN = 2_000;
+/** The leader waits at least this long for the reports of a returning node, even if its clock runs fast. */
+const REPORT_WAIT_MS_MIN = 8_000;
 
 export function silenceRules(options: {
   report: Report;
   /** Returns when the task last had a running container, or Infinity if it has one now. */
   ranUntilMs(taskId: string): number;
-  /** Returns when the node was last cut off from the network. */
-  cutOffAtMs(nodeId: string): number | undefined;
+  hostOf(nodeId: string): Pick<SimHost, "cutOffAtMs" | "lastStart"> | undefined;
 }): { step(step: Step): void } {
-  const { report, ranUntilMs, cutOffAtMs } = options;
+  const { report, ranUntilMs, hostOf } = options;
   /** Each task's slot, and until when the managers considered it serving (Infinity if they still do). */
   const served = new Map<string, { slot: string; untilMs: number }>();
   /** When a user last changed each node. */
@@ -90,6 +93,20 @@ export function silenceRules(options: {
     }
   };
 
+  const checkReturn = (node: NodeObject, { history, entry }: Step) => {
+    const start = hostOf(node.id)?.lastStart;
+    // An entry from before the start concerns an earlier session.
+    if (!start || entry.index <= start.index || entry.atMs - start.atMs > REPORT_WAIT_MS_MIN)
+      return;
+    for (const task of history.tasks.values()) {
+      if (task.nodeId !== node.id || !isServing(task, history)) continue;
+      const endedAtMs = ranUntilMs(task.id);
+      if (!Number.isFinite(endedAtMs) || endedAtMs >= start.atMs) continue;
+      const what = `node ${node.id} is ready at ${entry.index} with task ${task.id} running`;
+      report("silence", `${what}, although its container ended before the agent started`);
+    }
+  };
+
   const nodeChanged = (node: NodeObject, before: NodeObject | undefined, step: Step) => {
     const { atMs, index } = step.entry;
     const isOrder =
@@ -100,7 +117,9 @@ export function silenceRules(options: {
     if (isSaid && before?.status.message !== RESTARTS_MESSAGE) restartsSinceMs.set(node.id, atMs);
     else if (state === "ready") restartsSinceMs.delete(node.id);
     for (const task of step.history.tasks.values()) if (task.nodeId === node.id) note(task, step);
-    const sinceMs = cutOffAtMs(node.id);
+    const wasLost = before?.status.state === "down" || before?.status.state === "disconnected";
+    if (wasLost && state === "ready") checkReturn(node, step);
+    const sinceMs = hostOf(node.id)?.cutOffAtMs;
     const isFound =
       state === "down" && message === HEARTBEAT_FAILURE_MESSAGE && before?.status.state === "ready";
     if (!isFound || sinceMs === undefined) return;
