@@ -111,11 +111,14 @@ export function wakeAt(draft: PlanDraft, atMs: UnixMs): void {
  * the clock must have been set back, so the wait ends now.
  */
 export function waitDeadline(
-  { nowMs }: Pick<PlanDraft, "nowMs">,
+  { nowMs, idleCache }: Pick<PlanDraft, "nowMs" | "idleCache">,
   sinceMs: UnixMs,
   waitMs: number,
 ): UnixMs {
-  return sinceMs > nowMs + waitMs ? nowMs : sinceMs + waitMs;
+  if (sinceMs <= nowMs + waitMs) return sinceMs + waitMs;
+  // The result changes as the clock catches up with `sinceMs`, without any wake-up.
+  idleCache?.bypass();
+  return nowMs;
 }
 
 type TaskSet = Partial<Omit<Task, "id" | "version" | "createdAtMs" | "updatedAtMs">>;

@@ -39,3 +39,7 @@ describe("Cluster: fixed seeds", () => {
     expect(tell()).toEqual(first);
   });
 });
+
+test("Cluster: the idle cache keeps no plan that skipped a wait because the new leader's clock is behind", () => {
+  expect(simulateCluster({ seed: 2_701_541 }).violations).toEqual([]);
+});
