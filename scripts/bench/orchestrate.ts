@@ -68,7 +68,10 @@ export async function measureOrchestrate(flags: readonly string[], report: Repor
   if (binary !== undefined && !existsSync(binary)) throw new UsageError(`Cannot find "${binary}"`);
   const all = { operations: operationsOf(replicas), listings: LISTINGS_BY_NAME };
   const [operations, listings] = [named(all.operations, only), named(all.listings, only)];
-  const hasHostFailure = HOST_FAILURE.includes(only);
+  // The peers' failure timeouts alone take a minute.
+  const isHostFailureTooLong = values.quick === true && only === "";
+  if (isHostFailureTooLong) progress('--quick omits the host failure: use --only "host failure"');
+  const hasHostFailure = !isHostFailureTooLong && HOST_FAILURE.includes(only);
   if (operations.length + listings.length === 0 && !hasHostFailure) {
     const names = [...Object.keys({ ...all.operations, ...all.listings }), HOST_FAILURE];
     throw new UsageError(`Invalid --only "${only}": use a part of "${names.join('", "')}"`);
