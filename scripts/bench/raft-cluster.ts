@@ -2,7 +2,6 @@
  * Runs a benchmark's managers as processes (raft-member.ts), and issues their certificates and the load generator's.
  */
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { createServer } from "node:net";
 import { join } from "node:path";
 import { buildInitialCluster } from "../../agent/node/lifecycle/initial-objects.ts";
 import { systemRandom } from "../../agent/host/random.ts";
@@ -13,6 +12,7 @@ import type { CreateAction } from "../../core/store/action.ts";
 import { createKeyAndCsr, issueCertificate } from "../../net/pki/issue.ts";
 import type { TlsIdentity } from "../../net/pki/identity.ts";
 import { waitFor } from "../lab/command.ts";
+import { freePort } from "../lab/ports.ts";
 import type { MemberConfig } from "./raft-member.ts";
 
 export type ShoalMember = {
@@ -43,21 +43,7 @@ const HOST = "127.0.0.1";
 
 /** Returns TCP ports that are currently unused. */
 export async function freePorts(count: number): Promise<number[]> {
-  const servers = await Promise.all(
-    Array.from({ length: count }, async () => {
-      const server = createServer();
-      await new Promise<void>((resolve) => server.listen(0, HOST, resolve));
-      return server;
-    }),
-  );
-  return Promise.all(
-    servers.map(async (server) => {
-      const address = server.address();
-      await new Promise<unknown>((resolve) => server.close(resolve));
-      assert(typeof address === "object" && address, "A listening TCP server has an address");
-      return address.port;
-    }),
-  );
+  return Promise.all(Array.from({ length: count }, freePort));
 }
 
 /** Returns a process's resident memory, its anonymous part (RssAnon) or its peak (VmHWM). */
