@@ -7,7 +7,8 @@
  * T1. While a manager is reachable, a status only moves forward and a terminal status is final.
  * T2. A container is started once, unless the node restarts it while no manager is reachable (local-restart.ts). A
  * container that is removed before its start is created again.
- * T3. A container is kept as long as its task is assigned, even after it exits, for its logs and history.
+ * T3. A container is kept as long as its task is assigned, even after it exits, for its logs and history. The exception
+ * is a task that is shut down while its start may still be pending (`mayStillStart`).
  * T4. A terminated or unassigned task has no running container: the container is stopped with its grace period.
  * T5. An error before the `starting` state rejects the task. A later error fails it.
  *
@@ -202,6 +203,9 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
   }
   if (task.desiredState === "shutdown" || task.desiredState === "remove") {
     if (container?.state === "running") return stop(situation, container);
+    if (container && mayStillStart(task, record, container)) {
+      return engineStep({ type: "remove", taskId, containerId: container.id }, situation);
+    }
     return report(task, record, situation, { state: "shutdown", message: "shutdown" });
   }
 
@@ -246,6 +250,16 @@ export function stepTask(taskId: string, situation: TaskSituation): StepDecision
     default:
       return unreachable(state);
   }
+}
+
+/**
+ * Reports whether the engine may still be working on a start request that timed out, or that an earlier agent process
+ * sent. The managers reuse a task's address and volumes once it has ended, so its container must not start after that.
+ * Only a removal prevents this, because stopping a container that is not running has no effect.
+ */
+function mayStillStart(task: Task, record: TaskRecord, container: ObservedContainer): boolean {
+  if (record.status.state !== "starting" || task.spec.PluginSpec) return false;
+  return container.state === "created" || isRestartPending(record, container);
 }
 
 /**

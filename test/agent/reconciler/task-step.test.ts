@@ -239,6 +239,26 @@ describe("stepTask()", () => {
       "report shutdown | shutdown",
     ],
     [
+      "shutdown, an earlier start request may still take effect",
+      { state: "starting", desired: "shutdown", container: created },
+      "remove",
+    ],
+    [
+      "shutdown, the container that might have started is gone",
+      { state: "starting", desired: "shutdown" },
+      "report shutdown | shutdown",
+    ],
+    [
+      "shutdown, ran briefly and keeps its logs",
+      { state: "starting", desired: "shutdown", container: exited(1) },
+      "report shutdown | shutdown",
+    ],
+    [
+      "shutdown, no start was requested",
+      { state: "ready", desired: "shutdown", container: created },
+      "report shutdown | shutdown",
+    ],
+    [
       "shutdown, never prepared",
       { state: "accepted", desired: "shutdown" },
       "report shutdown | shutdown",
