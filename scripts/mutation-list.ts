@@ -192,6 +192,13 @@ export const MUTATIONS: readonly Mutation[] = [
     replace: "",
   },
   {
+    name: "a node with a deleted log accepts the epoch of its earlier membership",
+    simulator: "raft",
+    file: "core/raft/peer-filter.ts",
+    find: "  return message.epoch < raft.lowestEpoch && !hasJoined(raft);",
+    replace: "  return false;",
+  },
+  {
     name: "a removal that is not committed silences",
     simulator: "raft",
     file: "core/raft/peer-filter.ts",

@@ -29,6 +29,7 @@ import {
   type StateInput,
   type StateOutput,
 } from "../../core/threads/protocol.ts";
+import { lowestEpochOf } from "../../core/raft/peer-filter.ts";
 import { type ClockError, clusterTimeMs, type TlsIdentity } from "../../net/pki/identity.ts";
 import type { Logger } from "../host/logger.ts";
 import { type SpawnWorker, type WorkerClient, workerClient } from "../host/worker-client.ts";
@@ -163,6 +164,8 @@ export type Manager = {
   /** Reads the locally applied state, which may be stale. */
   readLocal<T>(read: (view: ClusterView) => T): T;
   changeMembership(change: MembershipChange): Promise<void>;
+  /** Lets a joining manager accept the log. `leaderStatus` is the response to a linearizable `cluster-status`. */
+  beginJoin(leaderStatus: RaftStatus): void;
   transferLeadership(to?: NodeId): Promise<void>;
   /** Passes a peer's message to Raft. `fromHost` is the source address of its connection. */
   receiveRaft(from: NodeId, data: Uint8Array, fromHost?: string): void;
@@ -342,6 +345,8 @@ export async function startManagerWithWorkers(
       updateClock(tls.clock);
     },
     onManagerListChanged: sendManagerList,
+    beginJoin: (leaderStatus) =>
+      consensus.notify({ type: "lowest-epoch", epoch: lowestEpochOf(leaderStatus, nodeId) }),
     setDiskSpace: (space) => {
       membership.setDiskSpace(space);
       routes.syncPeers();

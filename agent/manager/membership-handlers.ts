@@ -91,10 +91,13 @@ export function membershipHandlers(
       await callers.manager(connection);
       return { keys: [...(vault?.keys() ?? [])] };
     },
-    "cluster-status": async (_params, connection) => {
+    "cluster-status": async ({ isLinearizable }, connection) => {
       requireLeader();
       await callers.manager(connection);
-      return { status: await manager.freshStatus() };
+      if (isLinearizable) await manager.read(() => undefined);
+      const status = await manager.freshStatus();
+      if (isLinearizable && !status.isLeader) throw callers.notLeader();
+      return { status };
     },
   };
 }

@@ -56,10 +56,10 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
    */
   const isInRaft = (manager: Manager): boolean => {
     const me = deps.me();
-    const { members, leaderId } = manager.status();
+    const { members, leaderId, isJoining } = manager.status();
     const self = members.find((m) => m.nodeId === me.nodeId);
     const isVoter = self !== undefined && !self.isLearner && self.addr === me.advertiseAddr;
-    if (!isVoter || leaderId === undefined) return false;
+    if (!isVoter || isJoining || leaderId === undefined) return false;
     return manager.readLocal((view) => view.node(me.nodeId)?.managerAddr === me.advertiseAddr);
   };
 
@@ -84,7 +84,14 @@ export function createRaftMember(deps: RaftMemberDeps): RaftMember {
         "Cannot store this manager's address in the cluster yet: it is the only manager, and has not become the leader yet",
       );
     }
-    await deps.ask("raft-join", { addr: me.advertiseAddr }, timeoutMs, deps.otherManagers());
+    const deadlineMs = performance.now() + timeoutMs;
+    if (manager.status().isJoining) {
+      const params = { isLinearizable: true };
+      const { status } = await deps.ask("cluster-status", params, timeoutMs, deps.otherManagers());
+      manager.beginJoin(status);
+    }
+    const remainingMs = Math.max(RETRY_MS, deadlineMs - performance.now());
+    await deps.ask("raft-join", { addr: me.advertiseAddr }, remainingMs, deps.otherManagers());
   };
 
   let wakeUp: (() => void) | undefined;

@@ -203,6 +203,7 @@ export function pushInput(host: Host, input: HostInput): void {
       break;
     case "tick":
     case "named":
+    case "lowest-epoch":
     case "state-applied":
     case "state-snapshot":
       // Queue these inputs even though the queue is full. They must not be lost, and there are only a few of them.
@@ -266,6 +267,7 @@ function stepInput(host: Host, input: HostInput): void {
     case "transfer":
     case "peer-unreachable":
     case "named":
+    case "lowest-epoch":
     case "commit-notice":
       step(raft, input);
       break;

@@ -161,6 +161,7 @@ export function startConsensusLoop(deps: ConsensusLoopDeps): ConsensusLoop {
         break;
       case "peer-unreachable":
       case "named":
+      case "lowest-epoch":
         push(input);
         break;
       default:

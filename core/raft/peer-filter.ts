@@ -13,12 +13,15 @@
  * - S5: After ISOLATED_ELECTIONS election timeouts without contact, follow a leader that appears in no local
  *   configuration. Every manager that this node knew may have been replaced while it was offline. The leader's
  *   certificate proves that it is a manager.
+ * - S6: Until the log contains the entry that added this node, ignore a leader's messages that are meant for an earlier
+ *   membership. They would make a node that has deleted its log count as joined in an old configuration. The node
+ *   cannot recognize them on its own, so it accepts nothing until the current leader has given it the lowest epoch.
  *
  * Rejected senders get no response. Accepted messages are also checked for contents that no correct leader sends, so
  * that a faulty peer cannot crash this node.
  */
-import type { NodeId } from "../ids.ts";
-import type { ManagerList } from "../threads/protocol.ts";
+import type { NodeId, RaftIndex } from "../ids.ts";
+import type { ManagerList, RaftStatus } from "../threads/protocol.ts";
 import { findMember } from "./configuration.ts";
 import { configurationAt, lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
@@ -53,6 +56,24 @@ export function isSenderAccepted(raft: Raft, from: NodeId, type: Message["type"]
   // Accept the leadership handover (`timeout-now`) from the current leader even if it is no longer a member. It sends
   // this message just after its own removal is committed.
   return type === "timeout-now" && raft.leaderId === from;
+}
+
+/** Reports whether a leader's message may be meant for an earlier membership of this node (rule S6). */
+export function isForEarlierMembership(raft: Raft, message: Message): boolean {
+  if (!("epoch" in message) || !LEADER_MESSAGE_TYPES.has(message.type)) return false;
+  return message.epoch < raft.lowestEpoch && !hasJoined(raft);
+}
+
+/**
+ * Returns the lowest epoch that the node's current or next membership can have. `status` must come from a leader that
+ * confirmed its leadership after the node started with its present log. Any removal before that is then committed in
+ * the status.
+ */
+export function lowestEpochOf(status: RaftStatus, nodeId: NodeId): RaftIndex {
+  const member = status.members.find((other) => other.nodeId === nodeId);
+  // An uncommitted addition can be lost and repeated at a lower index, but never at a committed one.
+  const nextIndex = status.commitIndex + 1;
+  return member ? Math.min(member.addedAtIndex ?? 0, nextIndex) : nextIndex;
 }
 
 /** A member counts as isolated after this many election timeouts without a message from any other member. */

@@ -81,7 +81,13 @@ import {
   takeDueForwards,
   takeForward,
 } from "./read-index.ts";
-import { messageProblem, hasJoined, isSenderAccepted, NO_KNOWN_MANAGERS } from "./peer-filter.ts";
+import {
+  messageProblem,
+  hasJoined,
+  isForEarlierMembership,
+  isSenderAccepted,
+  NO_KNOWN_MANAGERS,
+} from "./peer-filter.ts";
 
 /** The limit on proposed but uncommitted bytes. Further proposals are rejected as busy. */
 export const UNCOMMITTED_BYTES_MAX = 32 * 1024 * 1024;
@@ -151,6 +157,8 @@ export type RaftInput =
    * can be newer than the configuration in the local log.
    */
   | { type: "named"; managers: ManagerList }
+  /** Lets a node that has not joined yet accept messages from this epoch on (rule S6 in peer-filter.ts). */
+  | { type: "lowest-epoch"; epoch: RaftIndex }
   /** Sends the commit index to lagging members now, instead of with the next append or heartbeat. */
   | { type: "commit-notice" };
 
@@ -223,6 +231,8 @@ export type Raft = {
    * The index of the log entry that added this node, or undefined if it is not known yet (see `HardState.joinedIndex`).
    */
   joinedIndex: RaftIndex | undefined;
+  /** Until this node has joined, it ignores a leader's messages with a lower epoch. */
+  lowestEpoch: RaftIndex;
   role: Role;
   leaderId: NodeId | undefined;
   log: RaftLog;
@@ -321,6 +331,7 @@ export function createRaft(
     term: stored.hardState.term,
     votedFor: stored.hardState.votedFor,
     joinedIndex: stored.hardState.joinedIndex,
+    lowestEpoch: LEAVING_EPOCH,
     role: "follower",
     leaderId: undefined,
     log,
@@ -406,6 +417,9 @@ export function step(raft: Raft, input: RaftInput): void {
     }
     case "named":
       raft.announcedManagers = input.managers;
+      break;
+    case "lowest-epoch":
+      raft.lowestEpoch = input.epoch;
       break;
     case "commit-notice":
       raft.isCommitNoticeDue = true;
@@ -664,6 +678,10 @@ function stepMessage(raft: Raft, from: NodeId, message: Message): void {
   const fault = isAccepted ? messageProblem(message) : undefined;
   if (!isAccepted || fault !== undefined) {
     reject(raft, from, fault);
+    return;
+  }
+  if (isForEarlierMembership(raft, message)) {
+    raft.droppedCount++;
     return;
   }
   if (findMember(raft.configuration, from)) raft.lastContactTick = raft.tick;
@@ -1739,12 +1757,13 @@ export function raftStatus(raft: Raft): RaftStatus {
     commitIndex: log.commitIndex,
     appliedIndex: log.appliedIndex,
     settled: committedMembers(log),
-    members: raft.configuration.members.map(({ nodeId, addr, isLearner }) => {
+    ...(hasJoined(raft) ? {} : { isJoining: true }),
+    members: raft.configuration.members.map(({ nodeId, addr, isLearner, addedAtIndex }) => {
       const member = { nodeId, addr, isLearner };
       if (raft.role !== "leader") return member;
       const matchIndex =
         nodeId === raft.nodeId ? log.persistedIndex : (raft.progress.get(nodeId)?.matchIndex ?? 0);
-      return { ...member, matchIndex, isReachable: isActive(raft, nodeId) };
+      return { ...member, addedAtIndex, matchIndex, isReachable: isActive(raft, nodeId) };
     }),
   };
 }

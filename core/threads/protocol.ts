@@ -44,7 +44,11 @@ export type RaftStatus = {
   appliedIndex: RaftIndex;
   /** The members of the committed configuration, including learners. Version 0.1.0 does not send this field. */
   settled?: ManagerList;
+  /** Set until this node's log contains the entry that added it. */
+  isJoining?: true;
   members: (Member & {
+    /** The index of the entry that added the member. Set only on the leader; versions before 0.3.0 do not send it. */
+    addedAtIndex?: RaftIndex;
     /**
      * Set only on the leader. `matchIndex` is the last log index that the member acknowledged. `isReachable` is true if
      * the member responded within the last election timeout.
@@ -128,6 +132,8 @@ export type ConsensusInput =
    * `peer-message` and whenever the list changes.
    */
   | { type: "named"; managers: ManagerList }
+  /** Notification: the lowest epoch that this node accepts while it joins (rule S6 in raft/peer-filter.ts). */
+  | { type: "lowest-epoch"; epoch: RaftIndex }
   /**
    * Notification: the transport failed to deliver a message to this peer. It is only a hint; not every loss is
    * reported.

@@ -377,7 +377,14 @@ const PROTOCOL_METHODS = {
     result: returns<{ keys: { id: string; createdAtMs: number; key: string }[] }>(),
   },
   /** Returns the Raft status as the leader sees it. */
-  "cluster-status": { role: "manager", params: nothing, result: returns<{ status: RaftStatus }>() },
+  "cluster-status": {
+    role: "manager",
+    params: z.object({
+      /** Asks the leader to confirm its leadership with a majority first. Versions before 0.3.0 ignore it. */
+      isLinearizable: z.boolean().exactOptional(),
+    }),
+    result: returns<{ status: RaftStatus }>(),
+  },
   /**
    * Runs `shoal net doctor`: the leader runs the network checks (`net-check`) on all nodes, or only on `node`, and
    * compares their reports.

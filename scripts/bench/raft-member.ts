@@ -154,13 +154,11 @@ async function main(config: MemberConfig): Promise<void> {
   while (!isVoter()) {
     for (const member of members.filter((m) => m.nodeId !== nodeId)) {
       try {
-        await pool.request(
-          member.nodeId,
-          member.addr,
-          "raft-join",
-          { addr },
-          { timeoutMs: 20_000 },
-        );
+        const leader = [member.nodeId, member.addr] as const;
+        const limits = { timeoutMs: 20_000 };
+        const params = { isLinearizable: true };
+        manager.beginJoin((await pool.request(...leader, "cluster-status", params, limits)).status);
+        await pool.request(...leader, "raft-join", { addr }, limits);
         break;
       } catch (error) {
         if (!(error instanceof ClusterError)) throw error;

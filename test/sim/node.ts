@@ -69,6 +69,8 @@ export type SimNode = {
   named: ManagerList;
   /** For a former member: its Raft state at the time of its removal. */
   past: StoredRaft | undefined;
+  /** The index of the removal after which the disk was last wiped, or 0. */
+  wipedAfterIndex: number;
 };
 
 export type NodeEvents = {
@@ -105,6 +107,7 @@ export function createNode(id: string, disk: Disk, tickMs: number): SimNode {
     candidateTerm: 0,
     named: NO_KNOWN_MANAGERS,
     past: undefined,
+    wipedAfterIndex: 0,
   };
 }
 

@@ -6,7 +6,7 @@ import { configurationOf, decodeConfiguration, findMember } from "../../core/raf
 import { encodeConfiguration } from "../../core/raft/configuration.ts";
 import { encodeFrame } from "../../core/raft/codec.ts";
 import { type Raft, type RaftResponse, raftStatus } from "../../core/raft/raft.ts";
-import { hasJoined } from "../../core/raft/peer-filter.ts";
+import { hasJoined, lowestEpochOf } from "../../core/raft/peer-filter.ts";
 import type { MembershipChange } from "../../core/threads/protocol.ts";
 import { type Random, seededRandom } from "../../core/random.ts";
 import { acknowledgedProposals, proposalBytes } from "./checkers/acknowledged.ts";
@@ -280,6 +280,10 @@ function observe(sim: Simulation, node: SimNode): void {
   node.seenCommit = sim.check.committed.observe(raft, node.seenCommit);
   sim.check.memberships.observe(raft);
   sim.check.matches.observe(raft);
+  if (raft.joinedIndex !== undefined && raft.joinedIndex <= node.wipedAfterIndex) {
+    const what = `${node.id} takes epoch ${raft.joinedIndex} after its removal at ${node.wipedAfterIndex}`;
+    violate(sim, "membership", what);
+  }
 }
 
 function startLogChecks(sim: Simulation): void {
@@ -410,6 +414,7 @@ function changeMembership(sim: Simulation): void {
     // It is about to be a member again.
     node.past = undefined;
     if (!node.host) startNode(node, sim.context);
+    beginJoin(sim, node, raft);
     change = { type: "add-learner", nodeId: node.id, addr: `${node.id}:1` };
   } else if (random.next() < 0.15) {
     change = { type: "set-addr", nodeId: node.id, addr: `${node.id}:${sim.nextRequestId}` };
@@ -434,7 +439,9 @@ function startNaming(sim: Simulation): void {
         const isCut =
           network.isCut({ from: leader.id, to: node.id }) ||
           network.isCut({ from: node.id, to: leader.id });
-        if (node.host && !isCut) name(sim, node, raft);
+        if (!node.host || isCut) continue;
+        name(sim, node, raft);
+        beginJoin(sim, node, raft);
       }
     }
     world.schedule(NAMING_MS, tell);
@@ -449,6 +456,15 @@ function name(sim: Simulation, node: SimNode, leader: Raft): void {
     node.named = settled;
     input(node, sim.context, { type: "named", managers: settled });
   });
+}
+
+/** Tells a joining node its lowest epoch, as the response to its linearizable status request does. */
+function beginJoin(sim: Simulation, node: SimNode, leader: Raft): void {
+  if (!node.host || hasJoined(node.host.raft)) return;
+  const status = raftStatus(leader);
+  // A leader that lacks a committed entry could not confirm a read.
+  if (!status.isLeader || status.commitIndex < sim.check.committed.lastIndex()) return;
+  input(node, sim.context, { type: "lowest-epoch", epoch: lowestEpochOf(status, node.id) });
 }
 
 /** Returns the index of the node's removal, if it is committed and no log contains a later re-addition. */
@@ -504,7 +520,9 @@ function letFormerSpeak(sim: Simulation): void {
  * safe once its removal is committed and no log re-adds it.
  */
 function wipeRemoved(sim: Simulation, node: SimNode): void {
-  if (removalOf(sim, node) === undefined) return;
+  const removedAt = removalOf(sim, node);
+  if (removedAt === undefined) return;
+  node.wipedAfterIndex = removedAt;
   crashNode(node, sim.context, "to restart with an empty disk");
   node.disk.wipe();
   Object.assign(node.state, { appliedIndex: 0, hash: 0, checkpoints: [{ index: 0, hash: 0 }] });

@@ -76,6 +76,24 @@ test("a node that has just joined is accepted before its join is applied locally
   expect(status).toEqual({ status: "fresh" });
 });
 
+test("a linearizable status is refused by a leader that turns out to be deposed", async () => {
+  let isLeader = true;
+  const deposed = {
+    status: () => ({ isLeader, members: [] }),
+    readLocal: (read: (view: ClusterView) => unknown) => read(viewOf([manager])),
+    read: () => {
+      isLeader = false;
+      return Promise.resolve();
+    },
+    freshStatus: () => Promise.resolve({ isLeader }),
+  } as unknown as Manager;
+  const options = { nodeId: "m1", log: createLogger("silent"), random: seededRandom(1) };
+  const status = managerRpc({ ...options, manager: deposed }).handlers["cluster-status"];
+  const connection = { peer: { nodeId: "m2", address: "" } } as unknown as RpcConnection;
+  expect((await status?.({}, connection))?.status.isLeader).toBe(true);
+  expect((await refusalOf(status?.({ isLinearizable: true }, connection))).code).toBe("not-leader");
+});
+
 test("a node that has just been promoted is accepted before the promotion is applied locally", async () => {
   expect(await leaderOver([worker], [manager]).propose()).toEqual({ index: 7 });
 });

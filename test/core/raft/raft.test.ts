@@ -3,6 +3,7 @@ import { describe, expect, test } from "bun:test";
 import { configurationOf, encodeConfiguration } from "../../../core/raft/configuration.ts";
 import { lastIndex } from "../../../core/raft/log.ts";
 import { type Entry, type Message, NO_BYTES } from "../../../core/raft/messages.ts";
+import { lowestEpochOf } from "../../../core/raft/peer-filter.ts";
 import {
   createRaft,
   type Raft,
@@ -369,7 +370,7 @@ describe("disruption", () => {
 
   test("a node whose log does not yet contain its own addition neither votes nor campaigns", () => {
     const raft = member("a b", { joinedIndex: 5 });
-    give(raft, named(1, "b"));
+    give(raft, named(1, "b"), { type: "lowest-epoch", epoch: 1 });
     const vote = { type: "vote", term: 9, lastIndex: 99, lastTerm: 8, isForced: true } as const;
     expect(of(hear(raft, "b", vote), "vote-response")[0]?.isGranted).toBe(false);
     expect(of(ticks(raft, 5 * ELECTION_TICKS), "pre-vote")).toEqual([]);
@@ -410,6 +411,38 @@ describe("disruption", () => {
     { type: "timeout-now", term: 9 },
   ];
 
+  test("a node that joins again ignores a leader that addresses its earlier membership", () => {
+    for (const message of leading.filter((one) => "epoch" in one)) {
+      const raft = member("a b", { joinedIndex: Number.MAX_SAFE_INTEGER });
+      give(raft, named(1, "b"));
+      expect(hear(raft, "b", { ...message, epoch: 7 }).sent).toEqual([]);
+      give(raft, { type: "lowest-epoch", epoch: 7 });
+      expect(hear(raft, "b", message).sent).toEqual([]);
+      expect([raft.term, raftStatus(raft).isJoining]).toEqual([1, true]);
+      expect(hear(raft, "b", { ...message, epoch: 7 }).sent).not.toEqual([]);
+      expect(raft.joinedIndex).toBe(7);
+    }
+  });
+
+  test("the lowest epoch admits the current or next membership, even if an addition is lost", () => {
+    const raft = member("a b");
+    elect(raft, "b");
+    accept(raft, "b", 2);
+    const change = { type: "add-learner", nodeId: "c", addr: "c:1" } as const;
+    give(
+      raft,
+      { type: "proposal", data: Uint8Array.of(1) },
+      { type: "conf-change", requestId: 1, change },
+    );
+    const epochs = () => ["b", "c", "d"].map((id) => lowestEpochOf(raftStatus(raft), id));
+    expect(epochs()).toEqual([1, 3, 3]);
+    accept(raft, "b", 4);
+    expect(epochs()).toEqual([1, 4, 5]);
+    // A released leader does not say when its members were added.
+    const members = [{ nodeId: "c", addr: "c:1", isLearner: true }];
+    expect(lowestEpochOf({ ...raftStatus(raft), members }, "c")).toBe(0);
+  });
+
   test("messages from a non-member are ignored, and the sender is reported", () => {
     for (const message of leading) {
       const raft = member("a b");
@@ -442,7 +475,7 @@ describe("disruption", () => {
 
   test("a node that has not joined accepts only the managers listed by its session, whatever its log says", () => {
     const raft = member("a b c", { joinedIndex: 5 });
-    give(raft, named(1, "c"));
+    give(raft, named(1, "c"), { type: "lowest-epoch", epoch: 1 });
     expect(hear(raft, "b", heartbeat(9)).sent).toEqual([]);
     expect(raft.term).toBe(1);
     hear(raft, "c", heartbeat(2));

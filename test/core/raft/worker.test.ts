@@ -99,6 +99,7 @@ async function start(
   // The session normally sends this list. Without it, a node with an empty log accepts no peer.
   const managers = { nodeIds: ["a", "b", "c"], asOf: 1 };
   client.notify({ type: "named", managers });
+  client.notify({ type: "lowest-epoch", epoch: 1 });
   return node;
 }
 
