@@ -4,7 +4,7 @@
  * release left on disk. After every step all managers must list the same objects, with no request lost and no container
  * replaced.
  *
- * Usage: bun scripts/upgrade.ts [--from COMMIT] [--only order,roll-back,power,refusals,disk] [--orders
+ * Usage: bun scripts/upgrade.ts [--from COMMIT] [--only order,roll-back,power,roles,refusals,disk] [--orders
  * 123,132,213,231,312,321] [--next] [--binary FILE] [--json]
  * --binary: use this binary instead of building the checkout
  * --next: upgrade from this checkout to a build of it that reports the next feature level (core/store/levels.ts)

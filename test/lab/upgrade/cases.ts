@@ -67,6 +67,9 @@ const POWER_CUTS: Move[] = [
   "work",
 ];
 
+/** Managers of each version join Raft under a leader of the other version. */
+const ROLE_CHANGES: Move[] = ["h3 new", "lead old", "rejoin new", "lead new", "rejoin old", "work"];
+
 const ofMoves = (kind: string, name: string, moves: Move[]): Case => ({
   kind,
   name,
@@ -85,6 +88,7 @@ export const CASES: Case[] = [
   ofMoves("roll-back", "back from the middle", PARTIAL_UPGRADE_ROLLBACK),
   ofMoves("roll-back", "back from the end", FULL_UPGRADE_ROLLBACK),
   ofMoves("power", "power cuts", POWER_CUTS),
+  ofMoves("roles", "role changes", ROLE_CHANGES),
   { kind: "refusals", name: "refusals", hosts: 3, run: runRefusals },
   ofDisk("files on disk", false),
   ofDisk("files on disk of a locked manager", true),

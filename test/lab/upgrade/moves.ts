@@ -1,6 +1,7 @@
 /** Describes an upgrade of three managers as a list of moves. The checks in steps.ts run after each move. */
 import { unreachable } from "../../../core/assert.ts";
 import { FIRST_LEVEL } from "../../../core/store/levels.ts";
+import { waitFor } from "../../../scripts/lab/command.ts";
 import type { Lab } from "../../../scripts/lab/lab.ts";
 import { get } from "../chaos/cluster-state.ts";
 import { formCluster, type MixedCluster, type Version } from "./cluster.ts";
@@ -18,6 +19,8 @@ export type Move =
   | `h${1 | 2 | 3} ${keyof Versions}`
   /** Makes a manager of that version the leader. */
   | `lead ${keyof Versions}`
+  /** Demotes and promotes a follower of that version, which then joins Raft again with an empty log. */
+  | `rejoin ${keyof Versions}`
   /** Runs deployments, secrets and jobs through all managers (work.ts). */
   | "work"
   /** Cuts the power of all hosts at once, then restarts them. */
@@ -79,6 +82,13 @@ async function makeMove(
         await cluster.electLeaderOf(version);
       });
     }
+    case "rejoin old":
+    case "rejoin new": {
+      const version = versions[move === "rejoin old" ? "old" : "new"];
+      return steps.step(`demote and promote a manager running ${version.name}`, () =>
+        rejoin(cluster, version),
+      );
+    }
     case "h1 old":
     case "h2 old":
     case "h3 old":
@@ -119,6 +129,18 @@ async function newLabelProblems(cluster: MixedCluster, versions: Versions): Prom
     : [
         `a label that needs a newer feature level was not rejected with the expected error: "${stderr}"`,
       ];
+}
+
+async function rejoin(cluster: MixedCluster, version: Version): Promise<void> {
+  const leader = await cluster.leader();
+  const host = cluster.managers.find((one) => one !== leader && cluster.versionOf(one) === version);
+  if (!host) throw new Error(`No follower runs ${version.name}`);
+  await leader.docker("node", "demote", host.name);
+  await waitFor(`${host.name} to become a worker`, async () => {
+    return (await host.docker("info", "--format", "{{.Swarm.ControlAvailable}}")) === "false";
+  });
+  await leader.docker("node", "promote", host.name);
+  await cluster.leader();
 }
 
 /** Power-cycles all hosts at once, and returns any changes to the cluster's desired state. */
