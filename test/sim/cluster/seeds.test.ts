@@ -28,6 +28,10 @@ describe("Cluster: fixed seeds", () => {
     expect(stats.canaries + stats.rollbacks).toBeGreaterThan(0);
   });
 
+  test.each(["returns", "refusals"] as const)("the profile %s converges", (profile) => {
+    for (const seed of [1, 2, 3]) expect(simulateCluster({ seed, profile }).violations).toEqual([]);
+  });
+
   test("the same seed produces the same trace", () => {
     const tell = () => {
       const lines: string[] = [];
