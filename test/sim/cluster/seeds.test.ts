@@ -47,3 +47,7 @@ describe("Cluster: fixed seeds", () => {
 test("Cluster: the idle cache keeps no plan that skipped a wait because the new leader's clock is behind", () => {
   expect(simulateCluster({ seed: 2_701_541 }).violations).toEqual([]);
 });
+
+test("Cluster: a node may return while a container that it restarted is not healthy yet", () => {
+  expect(simulateCluster({ seed: 2_804_608 }).violations).toEqual([]);
+});

@@ -100,6 +100,8 @@ export function silenceRules(options: {
       return;
     for (const task of history.tasks.values()) {
       if (task.nodeId !== node.id || !isServing(task, history)) continue;
+      // A node that is restarting the container on its own reports the exit with this flag, which stops its traffic.
+      if (task.status.hasExited) continue;
       const endedAtMs = ranUntilMs(task.id);
       if (!Number.isFinite(endedAtMs) || endedAtMs >= start.atMs) continue;
       const what = `node ${node.id} is ready at ${entry.index} with task ${task.id} running`;
