@@ -30,6 +30,7 @@ import {
 } from "../placement/slot.ts";
 import { isTaskDirty } from "../placement/task-dirty.ts";
 import { movesBeforeShutdown, waitsForHost } from "../placement/host-shutdown.ts";
+import { isPreparedFor } from "./prepared-update.ts";
 import { successorNode } from "./successor-node.ts";
 
 /** The reason why a task must be replaced. `moved` means that its stateful slot is now pinned to another node. */
@@ -145,12 +146,19 @@ export function planSlotRestart(
     (!isTaskDirty(view, service, last) && kept.every((task) => isTaskDirty(view, service, task)));
   const policy = service.spec.TaskTemplate.RestartPolicy;
   if (!isNeeded || !mayRestart(policy, last, slot.tasks)) return false;
-  const replaces = kept.find(({ id }) => id === last.replaces || moves?.relieved.has(id));
+  // After a rollback, the task that was prepared to replace the lost one is outdated. It would start now that its
+  // predecessor is gone, and run next to the replacement.
+  const obsolete = kept.filter(
+    (task) => isPreparedFor(task, last) && isTaskDirty(view, service, task),
+  );
+  for (const task of obsolete) updateTask(draft, task, { desiredState: "shutdown" });
+  const beside = kept.filter((task) => !obsolete.includes(task));
+  const replaces = beside.find(({ id }) => id === last.replaces || moves?.relieved.has(id));
   const from = movedFrom(view, slot, last);
   createTask(draft, {
     service,
     slot,
-    ...(replaces ? { replaces } : { beside: kept }),
+    ...(replaces ? { replaces } : { beside }),
     startAfterMs: startAfterMs(draft, service, slot, last),
     ...(from ? { movedFrom: from } : {}),
     pinnedTo: lossOf(view, last) === "node-lost" ? undefined : successorNode(view, service, last),

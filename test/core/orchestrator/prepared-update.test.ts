@@ -15,6 +15,7 @@ import {
   liveTasks,
   runningTasks,
   runToQuiet,
+  set,
   setAvailability,
   setImage,
   setNodeState,
@@ -163,6 +164,31 @@ describe("a stop-first update to an image that takes minutes to pull", () => {
     play(cluster, nowMs, { agent: dying, wanted: 1 });
     expect(imagesOf(cluster.view)).toEqual(["busybox:2"]);
     expect(cluster.view.tasksByService("web").length).toBe(2);
+  });
+
+  test.each<[string, Wish]>([
+    ["replicated", { replicas: 1 }],
+    ["global", {}],
+  ])("%s: the prepared task never starts if the old one dies during a revert", (_what, wish) => {
+    const { cluster, nowMs } = running(wish);
+    const agent = pulling();
+    const stuck: AgentModel = (task, atMs) =>
+      task.status.state === "preparing" ? undefined : agent(task, atMs);
+    const { endMs } = play(cluster, nowMs, { agent: stuck, forMs: 30_000 });
+    const before = imagesOf(cluster.view);
+    const prepared = cluster.view.tasks().find(({ replaces }) => replaces !== undefined);
+    const status = { state: "failed", atMs: endMs, message: "started" } as const;
+    set(cluster, "task", prepared?.replaces ?? "", { status }, endMs);
+    updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:1"), endMs);
+    const desired = new Set<string | undefined>();
+    runToQuiet(cluster, {
+      planners,
+      nowMs: endMs,
+      onRound: (view) => desired.add(view.task(prepared?.id ?? "")?.desiredState),
+    });
+    expect(desired).toContain("shutdown");
+    expect(desired).not.toContain("running");
+    expect(imagesOf(cluster.view)).toEqual(before);
   });
 
   test("an agent restart during the update does not stop its tasks early", () => {
