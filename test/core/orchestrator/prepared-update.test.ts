@@ -53,6 +53,12 @@ function pulling(after: AgentModel = stoppingIn(2_000)): AgentModel {
   };
 }
 
+/** An agent that stays silent during the pull, because the cluster never settles while a pull reports progress. */
+function stuckPulling(): AgentModel {
+  const agent = pulling();
+  return (task, atMs) => (task.status.state === "preparing" ? undefined : agent(task, atMs));
+}
+
 /** An agent that fails to pull `busybox:2`. */
 const rejecting: AgentModel = (task, atMs) =>
   task.spec.ContainerSpec.Image === "busybox:2" && !isTaskDead(task.status.state)
@@ -142,11 +148,7 @@ describe("a stop-first update to an image that takes minutes to pull", () => {
   test("reverting the image during the pull leaves all tasks untouched", () => {
     const { cluster, nowMs } = running();
     const before = runningTasks(cluster.view, "web").map(({ id }) => id);
-    // The cluster never settles while a pull is in progress.
-    const agent = pulling();
-    const stuck: AgentModel = (task, atMs) =>
-      task.status.state === "preparing" ? undefined : agent(task, atMs);
-    const { endMs } = play(cluster, nowMs, { agent: stuck, forMs: 30_000 });
+    const { endMs } = play(cluster, nowMs, { agent: stuckPulling(), forMs: 30_000 });
     updateSpec(cluster, "web", (spec) => setImage(spec, "busybox:1"), endMs);
     play(cluster, endMs);
     expect(runningTasks(cluster.view, "web").map(({ id }) => id)).toEqual(before);
@@ -171,10 +173,7 @@ describe("a stop-first update to an image that takes minutes to pull", () => {
     ["global", {}],
   ])("%s: the prepared task never starts if the old one dies during a revert", (_what, wish) => {
     const { cluster, nowMs } = running(wish);
-    const agent = pulling();
-    const stuck: AgentModel = (task, atMs) =>
-      task.status.state === "preparing" ? undefined : agent(task, atMs);
-    const { endMs } = play(cluster, nowMs, { agent: stuck, forMs: 30_000 });
+    const { endMs } = play(cluster, nowMs, { agent: stuckPulling(), forMs: 30_000 });
     const before = imagesOf(cluster.view);
     const prepared = cluster.view.tasks().find(({ replaces }) => replaces !== undefined);
     const status = { state: "failed", atMs: endMs, message: "started" } as const;
