@@ -15,7 +15,8 @@
  *   certificate proves that it is a manager.
  * - S6: Until the log contains the entry that added this node, ignore a leader's messages that are meant for an earlier
  *   membership. They would make a node that has deleted its log count as joined in an old configuration. The node
- *   cannot recognize them on its own, so it accepts nothing until the current leader has given it the lowest epoch.
+ *   cannot recognize them on its own, so until the current leader has given it the lowest epoch, it accepts only the
+ *   messages for a removed member (LEAVING_EPOCH in raft.ts).
  *
  * Rejected senders get no response. Accepted messages are also checked for contents that no correct leader sends, so
  * that a faulty peer cannot crash this node.
